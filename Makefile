@@ -73,6 +73,7 @@ lint: $(READY) ## check style, types, layers of imports and generated files
 	@$(BIN)/python scripts/async_tests.py
 	@$(BIN)/python scripts/references.py
 	@$(BIN)/python scripts/lower_bounds.py --check
+	@$(BIN)/python scripts/compile.py
 	@$(BIN)/deptry raftkv cli
 	@$(BIN)/lint-imports --no-cache
 	@! grep -rnE '"/(proc|sys|dev/fd|dev/shm)[/"]|add_signal_handler' raftkv cli --include='*.py' | grep -vE '^raftkv/system/(files|memory|memory_files|process_tree|processes|resources|short_paths|signals|sockets)\.py:' || \

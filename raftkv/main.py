@@ -18,6 +18,12 @@ from raftkv.server.ports import bound_in_advance
 from raftkv.system import failpoints, platforms, signals
 from raftkv.system.garbage import exempt_from_collection
 from raftkv.system.stdio import run_command
+lazy from raftkv.admin.commands import check, wal
+lazy from raftkv.lab.command import lab
+lazy from raftkv.server.config.help import help_text, versions
+lazy from raftkv.simulation.command import sim
+lazy from raftkv.system import logs
+lazy from raftkv.testing.command import cluster
 
 
 def main(argv: Sequence[str] | None = None) -> int:
@@ -37,12 +43,8 @@ def _main(arguments: Sequence[str]) -> int:
         config = parse(arguments, os.environ)
         failpoints.armed()
     except HelpRequested:
-        from raftkv.server.config.help import help_text
-
         return _print(help_text([(f"{name} {one.arguments}", one.summary) for name, one in COMMANDS.items()]))
     except VersionRequested:
-        from raftkv.server.config.help import versions
-
         return _print(versions())
     except UnexpectedArgument as error:
         return _refuse(f"{error}, and the commands are {', '.join(COMMANDS)}; see `raftkv --help`")
@@ -56,8 +58,6 @@ def _main(arguments: Sequence[str]) -> int:
 
 
 def _refuse(problem: object) -> int:
-    from raftkv.system import logs
-
     return logs.refuse(problem)
 
 
@@ -67,33 +67,23 @@ def _print(text: str) -> int:
 
 
 def _wal(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.admin.commands import wal
-
     wal.main(arguments, "raftkv wal")
 
 
 def _check(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.admin.commands import check
-
     check.main(arguments, "raftkv check")
 
 
 def _simulate(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.simulation.command import sim
-
     sim.main(arguments, "raftkv sim")
 
 
 def _cluster(arguments: Sequence[str]) -> NoReturn:
-    from raftkv.testing.command import cluster
-
     cluster.main(arguments, "raftkv cluster")
 
 
 def _lab(arguments: Sequence[str]) -> NoReturn:
     os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC reads it when it is imported.
-    from raftkv.lab.command import lab
-
     lab.main(arguments, "raftkv lab")
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+# pytest reads every name of a plugin at its start, which would resolve lazy imports.
 if TYPE_CHECKING:
     from raftkv.testing import Cluster, HostedMember
 

@@ -21,6 +21,7 @@ from raftkv.server.member import MemberServer
 from raftkv.server.member.activity import reporting_to_systemd
 from raftkv.system import fallbacks, garbage, logs, memory, resources, signals
 from raftkv.system.build_info import VERSION
+lazy from raftkv.replica.runtime.failures import explain
 
 logger = logging.getLogger("raftkv")
 
@@ -181,8 +182,6 @@ async def _first(*futures: asyncio.Future[None] | asyncio.Future[BaseException])
 
 def _die(member: MemberServer, reason: BaseException) -> NoReturn:
     """End the process immediately: memory may be ahead of the disk, so nothing more may be sent or written."""
-    from raftkv.replica.runtime.failures import explain
-
     bug = f"{str(reason).strip() or type(reason).__name__}. This is a bug: please report it with the log"
     known = str(reason) if isinstance(reason, StartError) else explain(reason, member.identity.member_id)
     try:

@@ -18,6 +18,7 @@ Compiled code is stricter, and mypyc has bugs, as seen in version 2.4:
 - A coroutine with an `await` in a `finally` block is compiled incorrectly. This script refuses modules with such a
   block or with `async with`.
 - `a.b(x)` returns the callable instead of calling it, if `b` is a property of a compiled class.
+- A `lazy import` imports at once, so this script refuses it too.
 - Most generator expressions become lists.
 - Log records have no line number.
 
@@ -45,10 +46,10 @@ from concurrent.futures import ThreadPoolExecutor
 from importlib.machinery import EXTENSION_SUFFIXES
 from itertools import zip_longest
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from setuptools import Extension
+lazy from mypyc.build import mypycify
+lazy from setuptools import Extension, setup
+lazy from setuptools.command.build_ext import build_ext
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -155,9 +156,12 @@ The last two flags skip work that only serves warnings. Other compilers may reje
 def main() -> None:
     """Compile the copy that the command line names."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("directory", type=Path, help="directory that contains a copy of the raftkv package")
+    parser.add_argument("directory", type=Path, nargs="?", help="has a copy of raftkv; without it, only check the code")
     parser.add_argument("--simulator", action="store_true", help="also compile the modules of the simulation")
     arguments = parser.parse_args()
+    check((*MODULES, *SIMULATOR))
+    if arguments.directory is None:
+        return
     target = arguments.directory.resolve()
     if target == ROOT:
         parser.error("compile a copy: Python would load the extension modules instead of edited sources")
@@ -214,20 +218,34 @@ def unsafe(source: str) -> list[int]:
     return lines
 
 
+def lazy_imports(source: str) -> list[int]:
+    """Return the lines with a lazy import. mypyc accepts one, but imports at once."""
+    return [node.lineno for node in ast.walk(ast.parse(source)) if getattr(node, "is_lazy", False)]
+
+
+def check(modules: Sequence[str]) -> None:
+    """Exit if compiling would change what one of these modules of the checkout does."""
+    for file in paths(modules):
+        source = (ROOT / file).read_text(encoding="utf-8")
+        if lines := unsafe(source):
+            sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
+        if lines := lazy_imports(source):
+            sys.exit(f"{file}:{lines[0]}: a compiled module imports at once: remove `lazy`")
+
+
+def paths(modules: Sequence[str]) -> list[str]:
+    """Return the files of a list such as `MODULES`."""
+    return [f"raftkv/{name}.py" for name in " ".join(modules).split()]
+
+
 def compile_modules(modules: Sequence[str], target: Path) -> None:
     """Add extension modules to `target`, with intermediate files in the current directory. Exit on errors."""
-    from mypyc.build import mypycify
-
     shutil.copytree(target / "raftkv", "raftkv")
     shutil.copytree(str(importlib.metadata.distribution("types-protobuf").locate_file("google-stubs")), "stubs/google")
     Path("mypy.ini").write_text(MYPY_SETTINGS)
-    files = [f"raftkv/{name}.py" for name in " ".join(modules).split()]
-    for file in files:
-        if lines := unsafe(Path(file).read_text(encoding="utf-8")):
-            sys.exit(f"{file}:{lines[0]}: mypyc cannot compile an await in a finally block")
     # mypyc keeps most of its objects to the end, so collections would only cost time, also when the process exits.
     gc.disable()
-    library, *shims = mypycify(files, opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
+    library, *shims = mypycify(paths(modules), opt_level="1", debug_level="0", multi_file=True, group_name="raftkv")
     gc.freeze()
     modernize_throw(Path("build/misc_ops.c"))
     build(library, shims, target)
@@ -247,9 +265,6 @@ def modernize_throw(runtime: Path) -> None:
 
 def build(library: Extension, shims: Sequence[Extension], target: Path) -> None:
     """Compile the library with all the code, and the shims: one small extension for each module, which loads it."""
-    from setuptools import Extension, setup
-    from setuptools.command.build_ext import build_ext
-
     flags = library.extra_compile_args + C_FLAGS + (GCC_FLAGS if compiler_accepts("", *GCC_FLAGS) else [])
 
     class ParallelBuild(build_ext):  # type: ignore[misc]  # setuptools has no types

@@ -6,6 +6,7 @@ This module is imported only by `raftctl completion`, and when the user presses 
 import contextlib
 import os
 import re
+lazy import asyncio
 
 import click
 from click.shell_completion import (
@@ -19,6 +20,8 @@ from click.shell_completion import (
 from raftctl.failure import Failure
 from raftctl.golang import raw
 from raftctl.session import Session
+lazy from raftkv.admin.browse.tree import all_children
+lazy from raftkv.client import AsyncClient, ClientError
 
 VARIABLE = "_RAFTCTL_COMPLETE"
 MAX_NAMES = 1000
@@ -97,11 +100,6 @@ def respond(command: click.Command) -> None:
 
 def keys(context: click.Context, typed: str) -> list[CompletionItem]:
     """Return the folders and keys that begin with `typed`. Return none if the cluster cannot be read in time."""
-    # Imported here because the completion of commands and flags does not need the client.
-    import asyncio
-
-    from raftkv.admin.browse.tree import all_children
-    from raftkv.client import AsyncClient, ClientError
 
     async def below(client: AsyncClient, prefix: bytes) -> list[bytes]:
         names: list[bytes] = []

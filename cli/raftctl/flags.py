@@ -15,6 +15,7 @@ from raftctl.failure import BAD_ARGUMENTS, Failure, UsageFailure
 from raftctl.session import SETTINGS, check_text, session
 from raftkv.protocol.duration import parse_duration
 from raftkv.system import stdio
+lazy from raftctl.completion import keys
 
 
 class GoType(click.ParamType):  # type: ignore[type-arg]
@@ -200,8 +201,6 @@ def _complete_key(names: Sequence[str], context: click.Context, parameter: click
     place = len(context.params.get("words") or ())
     if place >= len(names) or names[place].strip("[]") not in ("KEY", "RANGE_END", "PREFIX"):
         return []
-    from raftctl.completion import keys
-
     return keys(context, typed)
 
 

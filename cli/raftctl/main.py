@@ -5,6 +5,7 @@ import gc
 import importlib
 import os
 import sys
+lazy import traceback
 
 import click
 
@@ -14,6 +15,9 @@ from raftctl.session import Session
 from raftctl.signals import interruptible, signal_behind
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.system.stdio import print_lines, run_command
+lazy from raftctl.client_errors import failure
+lazy from raftctl.completion import respond, script
+lazy from raftkv.client import ClientError
 
 
 class CommandEntry:
@@ -189,8 +193,6 @@ def completion(*, shell: str) -> None:
       raftctl completion zsh > "${fpath[1]}/_raftctl"
       raftctl completion fish > ~/.config/fish/completions/raftctl.fish
     """
-    from raftctl.completion import script
-
     print_lines(script(raftctl, shell))
 
 
@@ -205,8 +207,6 @@ def main() -> None:
 
 def _run() -> int:
     if "_RAFTCTL_COMPLETE" in os.environ:
-        from raftctl.completion import respond
-
         respond(raftctl)
     session = Session()
     try:
@@ -220,8 +220,6 @@ def _run() -> int:
         # Ignore an invalid environment variable for --debug, so that the original error is still printed.
         with contextlib.suppress(Failure):
             if session["debug"]:
-                import traceback
-
                 print_lines("".join(traceback.format_exception(error)).removesuffix("\n"), sys.stderr)
         print(*error.notes, f"Error: {error}", sep="\n", file=sys.stderr)
         if error.command:
@@ -240,11 +238,6 @@ def _invoke(context: click.Context) -> None:
         # protobuf's string fields accept only UTF-8. The offending text is not printed, because it may be a password.
         raise Failure("a name, password or URL is not valid UTF-8: convert it with iconv", BAD_ARGUMENTS) from error
     except Exception as error:
-        # Imported here because `raftctl --help` does not need the client.
-        from raftkv.client import ClientError
-
         if not isinstance(error, ClientError):
             raise
-        from raftctl.client_errors import failure
-
         raise failure(error) from error

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
 
 import click
 
@@ -18,13 +18,25 @@ from raftctl import golang
 from raftctl.failure import BAD_ARGUMENTS, BAD_CONNECTION, BAD_FEATURE, Failure
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.literals import without_controls
-
-if TYPE_CHECKING:
-    from raftctl.printers import Printer
-    from raftctl.printers.view import View
-    from raftkv.client import AsyncClient, Client, ClientTls
-    from raftkv.client.internal import Connections
-
+lazy from raftctl.discovery import discover
+lazy from raftctl.kubernetes.encryption import Keyring, read_keyring
+lazy from raftctl.passwords import ask_password
+lazy from raftctl.printers import Printer
+lazy from raftctl.printers.formats import make_printer
+lazy from raftctl.printers.view import View
+lazy from raftkv.client import AsyncClient, Client, ClientTls
+lazy from raftkv.client.internal import (
+    FIXTURE_VARIABLE,
+    Connections,
+    check_same_cluster,
+    configure,
+    have_credentials,
+    naming_variables,
+    read_credentials,
+    split_endpoints,
+)
+lazy from raftkv.system import quoting
+lazy from raftkv.system.text import TooLong
 
 FORMATS = ("decoded", "fields", "json", "manifest", "protobuf", "simple", "table", "yaml")
 MESSAGE_FORMATS = ("fields", "json", "protobuf", "simple")
@@ -155,8 +167,6 @@ class Session:
 
     def command(self, line: str) -> str:
         """Return a suggested `raftctl …` with the flags that it needs to reach this cluster, apart from a login."""
-        from raftkv.system import quoting
-
         words = line.split()
         names = (*_TRUST, *(("tls-server-name",) if "--endpoints" in words else _ROUTE))
         flags = quoting.command(*(f"--{name}={self._given[name]}" for name in names if name in self._given))
@@ -202,8 +212,6 @@ class Session:
         Raises:
             Failure: the folder cannot be used, or variables of another cluster would take effect beside it.
         """
-        from raftkv.client.internal import FIXTURE_VARIABLE, naming_variables, read_credentials
-
         folder, source = self._find_own("credentials")
         try:
             endpoints, tls = read_credentials(folder)
@@ -217,8 +225,6 @@ class Session:
         return {"endpoints": endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
 
     def _check_same_cluster(self, variables: Mapping[str, str]) -> None:
-        from raftkv.client.internal import check_same_cluster
-
         try:
             check_same_cluster(*self._find_own("credentials"), variables)
         except (OSError, ValueError) as error:
@@ -267,8 +273,6 @@ class Session:
 
     def too_long(self, source: str, status: int) -> Failure:
         """Return the error for an input of more than `input_bytes`."""
-        from raftkv.system.text import TooLong
-
         return Failure(f"{TooLong(source, self.input_bytes)}, or raise --max-request-bytes", status)
 
     @cached_property
@@ -281,8 +285,6 @@ class Session:
         domain = self._find("discovery-srv")
         if not domain.text:
             return self._written_endpoints
-        from raftctl.discovery import discover
-
         found = discover(
             domain.text,
             self["discovery-srv-name"],
@@ -296,8 +298,6 @@ class Session:
     @cached_property
     def _written_endpoints(self) -> list[str]:
         """The value of --endpoints, which is safe to print once this has checked it."""
-        from raftkv.client.internal import have_credentials, split_endpoints
-
         text, source = self._find("endpoints")
         source = "DESTINATION" if self._prefix else source
         try:
@@ -315,8 +315,6 @@ class Session:
         Raises:
             Failure: the settings are invalid.
         """
-        from raftkv.client import Client
-
         return self._make(Client, endpoints)
 
     @contextlib.contextmanager
@@ -326,8 +324,6 @@ class Session:
         Raises:
             Failure: the settings are invalid.
         """
-        from raftkv.client.internal import Connections, configure
-
         settings = self._make(partial(configure, follow_members=False), None)
         with contextlib.closing(Connections(settings)) as connections:
             yield connections
@@ -338,8 +334,6 @@ class Session:
         Raises:
             Failure: the settings are invalid.
         """
-        from raftkv.client import AsyncClient
-
         return self._make(AsyncClient, endpoints)
 
     def _make[C](self, kind: Callable[..., C], endpoints: list[str] | None) -> C:
@@ -403,8 +397,6 @@ class Session:
         if not password:
             user, given, password = user.partition(":")
             if not given:
-                from raftctl.passwords import ask_password
-
                 password = ask_password("Password: ")
         return (user, password) if user and password else ("", "")
 
@@ -427,8 +419,6 @@ class Session:
         cert, key, ca = map(self._file, ("cert", "key", "cacert"))
         if (cert is None) != (key is None):
             raise Failure(f"--{self._prefix}cert and --{self._prefix}key must be used together", BAD_ARGUMENTS)
-        from raftkv.client import ClientTls
-
         tls = ClientTls(
             ca=ca,
             certificate=cert,
@@ -462,8 +452,6 @@ class Session:
         if self.form not in (formats or MESSAGE_FORMATS):
             usual = " or ".join(one for one in ("simple", "json") if one in (formats or MESSAGE_FORMATS))
             raise Failure(f"--write-out {self.form} is not supported by this command: use {usual}", BAD_FEATURE)
-        from raftctl.printers.formats import make_printer
-
         hexadecimal = self["hex"]
         readable = sys.stdout.isatty() and not hexadecimal and not self.is_set("write-out")
         form = "terminal" if readable else self.form
@@ -477,9 +465,6 @@ class Session:
         Raises:
             Failure: that file cannot be read, or is invalid.
         """
-        from raftctl.kubernetes.encryption import Keyring, read_keyring
-        from raftctl.printers.view import View
-
         path = self._file("encryption-config")
         return View(Keyring() if path is None else read_keyring(path), self["show-managed-fields"])
 

@@ -7,20 +7,17 @@ import math
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 from urllib.parse import quote
 
-import raftkv.client
 from raftkv.embed._attachment import Attachment, EmbedError
 from raftkv.embed._log import logger
 from raftkv.embed._settings import PeerTls, RemoteClients, peer_urls, plan, read_folder
 from raftkv.supervision.run_directory import Launch, RunDirectory
 from raftkv.system import platforms
 from raftkv.system.short_paths import ShortPath
-
-# `raftkv.client` loads a client at its first use, and a process needs only one of the two.
-if TYPE_CHECKING:
-    from raftkv.client import AsyncClient, Client
+lazy from raftkv.client import AsyncClient, Client, ClientError
+lazy from raftkv.embed._reconcile import apply_peers
 
 _LIST_SECONDS = 5.0
 """Timeout of the request for the members, before the peer port of a running member is changed."""
@@ -177,8 +174,6 @@ class EmbeddedMember:
         """
         if isinstance(remove, str):
             raise TypeError(f"remove={remove!r}: pass a list, such as {[remove]}")
-        from raftkv.embed._reconcile import apply_peers
-
         with contextlib.ExitStack() as stack:
             client, urls = self._connect(stack), peer_urls(self._launch)
             recorded = Launch.read(RunDirectory.of(self._data_dir).launch) or self._launch
@@ -196,7 +191,7 @@ class EmbeddedMember:
 
     def _connect(self, stack: contextlib.ExitStack) -> Client:
         socket = self._prepare()
-        client = raftkv.client.Client(_endpoint(stack.enter_context(socket)), **self._client_options)
+        client = Client(_endpoint(stack.enter_context(socket)), **self._client_options)
         attachment = self._attach(socket)
         stack.callback(lambda: attachment.close().result())
         stack.enter_context(client)
@@ -211,7 +206,7 @@ class EmbeddedMember:
         async with contextlib.AsyncExitStack() as stack:
             stack.enter_context(self._using())
             socket = self._prepare()
-            client = raftkv.client.AsyncClient(_endpoint(stack.enter_context(socket)), **self._client_options)
+            client = AsyncClient(_endpoint(stack.enter_context(socket)), **self._client_options)
             attachment = self._attach(socket)
             stack.push_async_callback(lambda: asyncio.wrap_future(attachment.close()))
             await stack.enter_async_context(client)
@@ -248,10 +243,10 @@ class EmbeddedMember:
         try:
             with (
                 ShortPath(str(directory.socket)) as path,
-                raftkv.client.Client(_endpoint(path), **self._client_options) as client,
+                Client(_endpoint(path), **self._client_options) as client,
             ):
                 members = client.admin.members(timeout=_LIST_SECONDS)
-        except raftkv.client.ClientError:
+        except ClientError:
             return None
         return [] if len(members) == 1 else next((one.peer_urls for one in members if one.name == self._name), None)
 

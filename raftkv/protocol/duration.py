@@ -1,6 +1,7 @@
 """Durations as etcd and etcdctl read them: `500ms`, `5s`, `1m30s` (Go's `time.ParseDuration`)."""
 
 import re
+lazy import json
 
 _NANOSECONDS = {
     "ns": 1,
@@ -40,7 +41,4 @@ def parse_duration(text: str, *, signed: bool = False) -> float:
 
 
 def _quoted(text: str) -> str:
-    # A member imports this module before it listens.
-    import json
-
     return json.dumps(text, ensure_ascii=not text.isprintable())

@@ -8,10 +8,13 @@ import json
 import re
 import warnings
 from dataclasses import asdict, dataclass
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self
 
-if TYPE_CHECKING:
-    from cryptography import x509
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives.serialization import Encoding
+lazy from cryptography.x509 import NameOID
+
+lazy from raftkv.system import pem
 
 PATH = "/certificates"
 _GENERATED_CA = re.compile(r"raftkv (?P<cluster>\w+) (?:client|peer) CA (?P<generation>[0-9]{1,9})")
@@ -46,8 +49,6 @@ class CertificateInfo:
     @classmethod
     def of(cls, certificate: x509.Certificate) -> Self:
         """Describe a certificate."""
-        from cryptography.hazmat.primitives.serialization import Encoding
-
         return cls(
             certificate.serial_number,
             _common_name(certificate.subject),
@@ -69,15 +70,11 @@ class CertificateInfo:
 
 
 def _common_name(name: x509.Name) -> str:
-    from cryptography.x509 import NameOID
-
     return next((str(one.value) for one in reversed(name.get_attributes_for_oid(NameOID.COMMON_NAME))), "")
 
 
 def describe_pem(data: bytes) -> tuple[CertificateInfo, ...]:
     """Describe the certificates in a PEM file; none if it is invalid, or only OpenSSL can parse it."""
-    from raftkv.system import pem
-
     try:
         with warnings.catch_warnings(action="ignore"):
             return tuple(map(CertificateInfo.of, pem.certificates(data)))

@@ -4,6 +4,7 @@ import functools
 import sys
 import time
 from typing import NamedTuple
+lazy import hashlib
 
 from raftkv.system import files
 
@@ -36,8 +37,6 @@ def boot_time() -> BootTime:
 
 @functools.cache
 def _boot_clock_id() -> bytes:
-    import hashlib
-
     boot = files.boot_id()
     if boot is None:
         return bytes(16)

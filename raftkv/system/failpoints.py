@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable
 
 from raftkv.system import signals
+lazy from raftkv.system.text import decode, read_bytes
 
 VARIABLE = "RAFTKV_FAILPOINTS"
 SETTING = os.environ.get(VARIABLE, "")
@@ -47,9 +48,6 @@ def armed() -> list[tuple[str, str]]:
     """
     if not SETTING.startswith("@"):
         return parse(SETTING)
-    # A member imports this module before it listens.
-    from raftkv.system.text import decode, read_bytes
-
     try:
         with open(SETTING[1:], "rb") as file:
             return parse(decode(read_bytes(file, VARIABLE, _MAX_FILE_BYTES), VARIABLE))

@@ -11,6 +11,11 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import BinaryIO
+lazy import ctypes
+lazy import mmap
+lazy import shutil
+lazy import subprocess
+lazy import tempfile
 
 from raftkv.system.platforms import UnsupportedSystem
 from raftkv.system.resources import UNLIMITED
@@ -135,8 +140,6 @@ def replacing(
     Raises:
         FileExistsError: `path` exists, and `may_replace` returns False.
     """
-    import tempfile
-
     directory, name = os.path.split(path)
     fd, unfinished = tempfile.mkstemp(".part", prefix or f"{name}.", directory or ".")
     try:
@@ -166,8 +169,6 @@ def sync_data(fd: int) -> None:
 
 def free_bytes(path: str) -> int:
     """Return the space that users other than root have left on the file system of `path`, or `UNLIMITED`."""
-    import shutil
-
     usage = shutil.disk_usage(path)
     # ramfs, a tmpfs without a size, and many FUSE servers report a total of 0.
     return max(0, min(usage.free, UNLIMITED)) if usage.total > 0 else UNLIMITED
@@ -233,8 +234,6 @@ def _extend(fd: int, size: int) -> None:
 @functools.cache
 def _fallocate() -> Callable[[int, int], int]:
     """Return a function that calls fallocate(2) with a descriptor and a size, and returns the errno or 0."""
-    import ctypes
-
     libc = ctypes.CDLL(None, use_errno=True)
     # musl has only the second name, and its offsets always have 64 bits.
     call = getattr(libc, "fallocate64", None) or libc.fallocate
@@ -294,8 +293,6 @@ def refuses_cached_reads(fd: int) -> bool:
     """Return whether `read_cached` fails for a file even if it is cached."""
     if (preadv2 := _preadv2(use_errno=True)) is None:
         return True
-    import ctypes
-
     byte = ctypes.c_char()
     vector = (ctypes.c_long * 2)(ctypes.addressof(byte), 1)
     return preadv2(fd, vector, 1, ctypes.c_long(), _RWF_NOWAIT) < 0 and ctypes.get_errno() == errno.EOPNOTSUPP
@@ -308,8 +305,6 @@ def _preadv2(*, use_errno: bool) -> Callable[..., int] | None:
     switch interval, a hundred times as long as the read. `ctypes.PyDLL` keeps the lock.
     """
     if sys.platform == "linux":
-        import ctypes
-
         # Where a C `long` has 64 bits, it also holds pointers and file offsets.
         if ctypes.sizeof(ctypes.c_long) == 8:
             return getattr(ctypes.PyDLL(None, use_errno=use_errno), "preadv2", None)
@@ -319,9 +314,6 @@ def _preadv2(*, use_errno: bool) -> Callable[..., int] | None:
 def _cached_reader() -> Callable[[int, int, int], bytes | None]:
     """Return a `read_cached` with a buffer of its own."""
     if sys.platform == "linux" and (preadv2 := _preadv2(use_errno=False)):
-        import ctypes
-        import mmap
-
         buffer = mmap.mmap(-1, _CACHED_READ_BYTES, mmap.MAP_PRIVATE)
         vector = (ctypes.c_long * 2)(ctypes.addressof(ctypes.c_char.from_buffer(buffer)), 0)
         position = ctypes.c_long()
@@ -351,8 +343,6 @@ def boot_id() -> bytes | None:
     """
     try:
         if sys.platform == "darwin":
-            import subprocess
-
             command = ["/usr/sbin/sysctl", "-n", "kern.bootsessionuuid"]
             text = subprocess.run(command, capture_output=True, text=True, check=False).stdout
         else:

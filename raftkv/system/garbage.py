@@ -5,10 +5,7 @@ import gc
 import sys
 import time
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from asyncio import AbstractEventLoop
+lazy from asyncio import AbstractEventLoop
 
 YOUNG_OBJECTS = 25_000
 """Growth of the heap, in objects, after which a garbage collection runs. Visiting them takes about 10 ms."""

@@ -5,6 +5,7 @@ import time
 from collections import OrderedDict, defaultdict
 from collections.abc import Callable, Mapping
 from functools import partial
+lazy import asyncio
 
 from raftkv.system.token_bucket import TokenBucket
 
@@ -23,8 +24,6 @@ _EXPOSED = ("raftkv.transport.", "raftkv.server.gateway.", "raftkv.server.monito
 
 
 def _now() -> float:
-    import asyncio
-
     try:
         return asyncio.get_running_loop().time()
     except RuntimeError:

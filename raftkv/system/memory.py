@@ -12,6 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
+lazy import ctypes
 
 _NO_LIMIT = 1 << 62
 """Version 1 of control groups reports a missing limit as a number above this one."""
@@ -116,8 +117,6 @@ def _malloc_trim() -> Callable[[int], int] | None:
     trim = None
     if sys.platform == "linux":
         with contextlib.suppress(ImportError, OSError, AttributeError):
-            import ctypes
-
             trim = ctypes.CFUNCTYPE(ctypes.c_int, ctypes.c_size_t)(("malloc_trim", ctypes.CDLL(None)))
     return trim
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator
+lazy import ctypes
 
 from raftkv.system.processes import lacks_proc
 
@@ -14,8 +15,6 @@ _MFD_CLOEXEC = 1
 def memory_file(data: bytes, name: str) -> Iterator[str | None]:
     """Yield a path at which this process can read `data`; None except on Linux with /proc. `name` is for errors."""
     if sys.platform == "linux" and not lacks_proc():
-        import ctypes
-
         # Builds of Python for an old glibc, such as conda's, lack `os.memfd_create`.
         descriptor = ctypes.CDLL(None, use_errno=True).memfd_create(b"raftkv", _MFD_CLOEXEC)
         if descriptor < 0:

@@ -14,14 +14,15 @@ import warnings
 from collections.abc import Iterator
 from functools import lru_cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, NamedTuple
+from typing import Literal, NamedTuple
+lazy import ssl
+
+lazy from cryptography import x509
 
 from raftkv.system.files import stamp
 from raftkv.system.quoting import command
 from raftkv.system.text import InputError, decode, read_bytes
-
-if TYPE_CHECKING:
-    from cryptography import x509
+lazy from raftkv.system.memory_files import memory_file
 
 type File = str | os.PathLike[str]
 type Kind = Literal["certificate", "private key", "public key", "revocation list"]
@@ -90,8 +91,6 @@ class Pem(NamedTuple):
 
         The file is in memory, so no key reaches a disk. On a system without such files, OpenSSL reads the original.
         """
-        from raftkv.system.memory_files import memory_file
-
         with memory_file(self.text, self.path) as path:
             yield path or self.path
 
@@ -150,8 +149,6 @@ def parse(data: bytes, path: str, kind: Kind, *, anywhere: bool = False) -> Pem:
 
 def certificates(data: bytes) -> list[x509.Certificate]:
     """Return the certificates in a PEM file; none if it is invalid, or only OpenSSL can parse it."""
-    from cryptography import x509
-
     try:
         # Older CAs of kubeadm have the serial number 0, of which the library warns.
         with warnings.catch_warnings(action="ignore"):
@@ -190,8 +187,6 @@ def _why_not(data: bytes, kind: Kind) -> str:
 
 def system_authorities() -> tuple[Block, ...]:
     """Return the CAs that the system trusts. As in Go, SSL_CERT_FILE and SSL_CERT_DIR replace the usual places."""
-    import ssl
-
     own = ssl.get_default_verify_paths()
     bundle = os.environ.get("SSL_CERT_FILE") or next(filter(os.path.isfile, _BUNDLES), "")
     listed = os.environ.get("SSL_CERT_DIR")
@@ -204,8 +199,6 @@ def system_authorities() -> tuple[Block, ...]:
 @lru_cache(1)
 def _authorities(paths: tuple[str, ...], stamps: object) -> tuple[Block, ...]:
     """Return the certificates in files and directories, without those that cannot be read. `stamps` ends the cache."""
-    import ssl
-
     files: list[str] = []
     for path in paths:
         try:

@@ -19,6 +19,9 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
+lazy import ctypes
+
+lazy import psutil
 
 from raftkv.system.processes import is_stopped
 from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
@@ -158,8 +161,6 @@ def _wait_until_stopped(pids: Iterable[int], deadline: float) -> None:
 def adopt_orphans() -> None:
     """Become the parent of descendants whose own parent exits. Only Linux can do that."""
     if sys.platform == "linux":
-        import ctypes
-
         ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, *map(ctypes.c_ulong, (1, 0, 0, 0)))
 
 
@@ -172,8 +173,6 @@ def _all_processes() -> list[_Process]:
             names = []
         return [one for name in names if name.isdigit() and (one := _read_process(int(name)))]
     else:
-        import psutil
-
         # An entry of its cache would hide a new process that has the same ID.
         psutil.process_iter.cache_clear()
         rows = (one.info for one in psutil.process_iter(["pid", "ppid", "status"]))

@@ -9,6 +9,11 @@ import os
 import sys
 import time
 from collections.abc import Callable
+lazy import atexit
+lazy import ctypes
+lazy import signal
+
+lazy import psutil
 
 from raftkv.system.platforms import UnsupportedSystem, require_unix
 
@@ -51,8 +56,6 @@ def register_at_fork(
 
 def keep_for_ever(inherited: object) -> None:
     """Never free an object, not even at exit. Its finalizer could close a connection that the parent process uses."""
-    import ctypes
-
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(inherited))
 
 
@@ -120,8 +123,6 @@ def continue_in_background() -> None:
 def reset_signals() -> None:
     """Unblock all signals and stop ignoring SIGCHLD. A program inherits both from the thread that has executed it."""
     if sys.platform != "win32":
-        import signal
-
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
@@ -182,8 +183,6 @@ def is_stopped(pid: int) -> bool:
             return not process_exists(pid)
         return True
     else:
-        import psutil
-
         try:
             return psutil.Process(pid).status() in (psutil.STATUS_STOPPED, psutil.STATUS_ZOMBIE)
         except psutil.Error:
@@ -199,8 +198,6 @@ def cpu_mark(pid: int) -> str:
         except OSError:
             return ""
     else:
-        import psutil
-
         try:
             times = psutil.Process(pid).cpu_times()
         except psutil.Error:
@@ -215,8 +212,6 @@ def lower_priority_after(cpu_seconds: float) -> None:
     only a group reaches all of them at once (setpriority(2)).
     """
     if sys.platform != "win32":
-        import atexit
-        import signal
 
         def lower(*_: object) -> None:
             with contextlib.suppress(PermissionError):

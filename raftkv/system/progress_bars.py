@@ -3,12 +3,11 @@
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
+
+lazy from rich.console import Console
+lazy from rich.progress import BarColumn, Progress, TaskID, TaskProgressColumn, TextColumn, TimeElapsedColumn
 
 from raftkv.system import stdio, terminal
-
-if TYPE_CHECKING:
-    from rich.progress import Progress, TaskID
 
 _BAR_COLUMNS = 20
 
@@ -65,10 +64,6 @@ def progress_bars(*, transient: bool = False) -> Iterator[ProgressBars]:
     if not sys.stderr.isatty():
         yield ProgressBars(None)
         return
-    # Imported here because it would slow down commands in scripts, which show no progress.
-    from rich.console import Console
-    from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn, TimeElapsedColumn
-
     columns = (
         TextColumn("{task.description}", markup=False),
         BarColumn(_BAR_COLUMNS),

@@ -5,13 +5,11 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
+lazy import asyncio
+lazy import ctypes
 
 from raftkv.system.terminal import has_terminal
-
-if TYPE_CHECKING:
-    import asyncio
-
 
 if sys.platform == "win32":
     # Never sent. The names exist so that the server and `raftkv.testing` can be imported.
@@ -47,8 +45,6 @@ def exit_now(status: int) -> NoReturn:
             signal.signal(-status, signal.SIG_DFL)
         except ValueError:
             # Only the main thread may call that function.
-            import ctypes
-
             ctypes.pythonapi.PyOS_setsig(-status, None)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [-status])
         signal.raise_signal(-status)

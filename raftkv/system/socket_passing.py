@@ -9,6 +9,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
+lazy import select
 
 _PARENT_POLL_SECONDS = 0.1
 _ANNOUNCEMENT = b"receiver "
@@ -72,8 +73,6 @@ def received(parent: int, count: int) -> Iterator[list[socket.socket]]:
             for line in lines:
                 yield [socket.fromshare(bytes.fromhex(word)) for word in line.split()]
     else:
-        import select
-
         with socket.socket(fileno=0) as channel:
             # The socket does not show the parent's end while a fork of the parent has it too. A parent-death signal
             # would come too early, when the thread ends that has started this process.

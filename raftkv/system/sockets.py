@@ -7,11 +7,10 @@ import socket
 import struct
 import sys
 from collections.abc import Collection
-from typing import TYPE_CHECKING
+lazy import asyncio
+lazy import random
 
-if TYPE_CHECKING:
-    import asyncio
-
+lazy import psutil
 
 _CLOSED_STATES = (7, 8)
 """Linux's numbers of the TCP states CLOSE and CLOSE_WAIT: the peer reset the connection or closed its half."""
@@ -40,8 +39,6 @@ async def open_unix_connection(path: str) -> tuple[asyncio.StreamReader, asyncio
     if sys.platform == "win32":
         raise OSError(errno.EAFNOSUPPORT, _NO_UNIX_SOCKETS)
     else:
-        import asyncio
-
         return await asyncio.open_unix_connection(path)
 
 
@@ -93,8 +90,6 @@ def reserve_port() -> socket.socket:
         holder.bind(("127.0.0.1", 0))
         return holder
     else:
-        import random
-
         for port in random.SystemRandom().sample(_RESERVABLE_PORTS, 200):
             holder = socket.socket(type=socket.SOCK_DGRAM)
             with contextlib.suppress(OSError), socket.socket() as trial:
@@ -116,8 +111,6 @@ def connection_owner(pids: Collection[int], source: int, target: int) -> int | N
                         if os.readlink(f"/proc/{pid}/fd/{name}") == wanted:
                             return pid
     else:
-        import psutil
-
         ends = (("127.0.0.1", source), ("127.0.0.1", target))
         for pid in pids:
             with contextlib.suppress(psutil.Error):

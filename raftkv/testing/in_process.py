@@ -4,7 +4,6 @@ import asyncio
 import os
 import tempfile
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from raftkv.server.config.flags import parse
 from raftkv.system import clocks
@@ -12,9 +11,7 @@ from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
-
-if TYPE_CHECKING:
-    from raftkv.server.member import MemberServer
+lazy from raftkv.server.member import MemberServer
 
 
 class InProcessMember(Endpoints):
@@ -31,9 +28,6 @@ class InProcessMember(Endpoints):
         Raises:
             ConfigError, StartError: a flag is not valid.
         """
-        # Most processes that import this package run no member themselves.
-        from raftkv.server.member import MemberServer
-
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))

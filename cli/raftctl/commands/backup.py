@@ -6,7 +6,6 @@ import secrets
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 import click
 
@@ -21,11 +20,13 @@ from raftkv.admin.wording import plural
 from raftkv.protocol.times import parse_time
 from raftkv.system import quoting, stdio
 from raftkv.system.progress_bars import progress_bars
+lazy from raftctl.printers.backup_listing import HEADINGS, Listing, point_record, span_record
+lazy from raftkv.backup.archive import BlockEncoder, Exported, Target, export, format_time, verify
+lazy from raftkv.backup.archive.labelling import describe_encryption, label_archive
+lazy from raftkv.backup.archive.pruning import PrunePlan, Pruning
+lazy from raftkv.backup.archive.targets import describe_timeline
 
 # `raftkv.backup.archive` is imported inside the functions, to keep --help and shell completion fast.
-if TYPE_CHECKING:
-    from raftkv.backup.archive import Exported
-    from raftkv.backup.archive.pruning import PrunePlan
 
 _RESTORE_ADVICE = """\
 A restore needs no file. Stop all members, move `member` out of each data directory, and start them with:
@@ -76,9 +77,6 @@ def init_archive(url: str, *, recipients: tuple[str, ...], force: bool) -> None:
       raftctl backup init s3://backups/production --recipient "$(age-keygen -y backup.key)"
       raftctl backup init s3://backups/production --recipient "$(age-keygen -y new.key)" --force
     """
-    from raftkv.backup.archive import BlockEncoder
-    from raftkv.backup.archive.labelling import describe_encryption, label_archive
-
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, waiting("writing the label"):
         # An empty value is refused as an invalid key. It may be an unset variable, and must not mean "no encryption".
@@ -110,8 +108,6 @@ def list_timelines(url: str) -> None:
       raftctl backup list file:///mnt/backup
       raftctl backup list s3://backups/production -w table
     """
-    from raftctl.printers.backup_listing import HEADINGS, Listing
-
     printer = session().printer("json", "simple", "table")
     with opened_archive(url) as bucket, waiting("listing"):
         listing = Listing(bucket)
@@ -141,9 +137,6 @@ def verify_archive(url: str, *, identity: str | None, timeline: str | None, newe
       raftctl backup verify file:///mnt/backup
       raftctl backup verify s3://backups/production --newest --identity backup.key
     """
-    from raftctl.printers.backup_listing import point_record, span_record
-    from raftkv.backup.archive import verify
-
     printer = session().printer("json", "simple")
     with opened_archive(url) as bucket, _working() as progress:
         done = verify(bucket, make_decoder(identity), timeline=timeline, newest=newest, progress=progress)
@@ -198,9 +191,6 @@ def export_snapshot(
       raftctl backup export file:///mnt/backup before.db --time "10m ago"
       raftctl backup export s3://backups/production before.db --time 2026-03-01T14:05:00Z --identity backup.key
     """
-    from raftctl.printers.backup_listing import point_record
-    from raftkv.backup.archive import Target, export, format_time
-
     printer = session().printer("json", "simple")
     if rev is not None and time is not None:
         raise Failure("--rev and --time cannot be used together", BAD_ARGUMENTS)
@@ -263,8 +253,6 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
       raftctl backup prune file:///mnt/backup --dry-run
       raftctl backup prune s3://backups/production --timeline 69a446e0e4d17386
     """
-    from raftkv.backup.archive.pruning import Pruning
-
     session().printer("json", "simple")
     if force and not named:
         raise Failure("--force needs --timeline: name the timeline to delete", BAD_ARGUMENTS)
@@ -289,8 +277,6 @@ def prune_archive(url: str, *, named: tuple[str, ...], dry_run: bool, force: boo
 
 
 def _print_pruned(plan: PrunePlan, *, dry_run: bool) -> None:
-    from raftkv.backup.archive.targets import describe_timeline
-
     lines = []
     records: dict[str, list[object]] = {"deleted": [], "kept": []}
     verbs = ("Would delete", "Would keep") if dry_run else ("Deleted", "Kept")

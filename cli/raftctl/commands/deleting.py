@@ -14,6 +14,8 @@ from raftctl.session import session
 from raftkv.client.rpcs import DELETE_RANGE
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.prefix import prefix_end
+lazy from raftkv.admin.wording import plural
+lazy from raftkv.system import quoting
 
 DELETE_DELAY_SECONDS = 2
 """Time that `del KEY RANGE_END` leaves for Ctrl-C, in case the user meant two keys and not a range."""
@@ -59,8 +61,6 @@ def delete(key: str, range_end: str | None = None, *surplus: str, range: bool, d
 
 def _list(request: rpc_pb2.DeleteRangeRequest, printer: Printer) -> None:
     """Print the keys of a range, one on each line. With values or in another format, print them as `get` does."""
-    from raftkv.admin.wording import plural
-
     wanted = rpc_pb2.RangeRequest(key=request.key, range_end=request.range_end, keys_only=not request.prev_kv)
     is_simple = session().form == "simple"
     with read(wanted) as found:
@@ -75,9 +75,6 @@ def _list(request: rpc_pb2.DeleteRangeRequest, printer: Printer) -> None:
 
 def _print_undo(request: rpc_pb2.DeleteRangeRequest, revision: int) -> None:
     """Print the command that undoes the deletion at a revision, if `revert` can select exactly its range."""
-    # Imported here because it would slow down every del.
-    from raftkv.system import quoting
-
     prefix = b"" if request.key == b"\0" else request.key
     if request.range_end == prefix_end(prefix):
         words = ("revert", quoting.Operand(prefix), "--prefix", "--rev", revision - 1)

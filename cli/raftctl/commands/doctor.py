@@ -20,6 +20,7 @@ from raftkv.admin.doctor.report import Finding, Report
 from raftkv.admin.wording import duration, size
 from raftkv.system import stdio
 from raftkv.system.terminal import one_line
+lazy from raftctl.doctor_objects import examine_objects
 
 _STATUSES = {"healthy": 0, "warning": FOUND_WARNING, "critical": FOUND_CRITICAL}
 _COLORS = {"healthy": "green", "warning": "yellow", "critical": "red", "note": "blue"}
@@ -57,13 +58,7 @@ def doctor(*, observe: float, hash_all: bool, objects: str | None) -> None:
     session().printer("simple", "json")
     if observe < 1:
         raise Failure(f"--observe {observe:g}s is too short to tell anything: give at least 1s", BAD_ARGUMENTS)
-    if objects is None:
-        report = _examine_members(observe, hash_all=hash_all)
-    else:
-        # Imported here because the types of Kubernetes are slow.
-        from raftctl.doctor_objects import examine_objects
-
-        report = examine_objects(raw(objects))
+    report = _examine_members(observe, hash_all=hash_all) if objects is None else examine_objects(raw(objects))
     if session().overrides_environment:
         for finding in report.findings:
             finding.commands[:] = map(session().command, finding.commands)

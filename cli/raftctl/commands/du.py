@@ -18,6 +18,7 @@ from raftkv.admin.browse.usage import DEPTH, TOP, Tally, Usage, add_history, sca
 from raftkv.admin.wording import printable, size
 from raftkv.client import Refused
 from raftkv.system.progress_bars import progress_bars
+lazy from raftctl.reading.files import opened
 
 
 @click.command("du", cls=Command, arguments="[PREFIX]")
@@ -82,9 +83,6 @@ def _read_cluster(tally: Tally) -> int | None:
 
 
 def _read_snapshot(tally: Tally, path: str, *, skip_hash_check: bool) -> None:
-    # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.reading.files import opened
-
     with opened(path, skip_hash_check=skip_hash_check) as file:
         add_history(tally, file.sizes())
 

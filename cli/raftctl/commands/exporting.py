@@ -16,6 +16,7 @@ from raftctl.transfer import leases
 from raftctl.transfer.lines import encode
 from raftkv.pb.rpc_pb2 import RangeResponse
 from raftkv.system.progress_bars import ProgressBars, progress_bars
+lazy from raftctl.reading.files import opened
 
 
 @click.command("export", cls=Command, arguments="PREFIX")
@@ -44,9 +45,6 @@ def export(prefix: str, *, rev: int, source: str | None, skip_hash_check: bool) 
             with progress_bars(transient=True) as bars:
                 found = stack.enter_context(sources.from_cluster(selection, rev, bars, remedy="use a later --rev"))
         else:
-            # Imported here because it is slow, and a cluster does not need it.
-            from raftctl.reading.files import opened
-
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
             found, remaining = sources.from_file(file.read, selection, rev), file.remaining
         _print(found, selection.key, remaining)

@@ -21,6 +21,7 @@ from raftctl.session import OBJECT_FORMATS, session
 from raftkv.admin.wording import plural, size
 from raftkv.pb.kv_pb2 import Event
 from raftkv.pb.rpc_pb2 import ResponseHeader, WatchResponse
+lazy from raftctl.reading.files import opened
 
 
 @click.command("history", cls=Command, arguments="KEY")
@@ -62,9 +63,6 @@ def history(key: str, *, summary: bool, prefix: bool, limit: int, source: str | 
 def _opened(path: str | None, *, skip_hash_check: bool) -> contextlib.AbstractContextManager[Changes]:
     if path is None:
         return ClusterChanges()
-    # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.reading.files import opened
-
     return opened(path, skip_hash_check=skip_hash_check)
 
 

@@ -22,6 +22,9 @@ from raftkv.pb import rpc_pb2
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.prefix import prefix_end
 from raftkv.system.text import TooLong, read_bytes
+lazy from raftctl.edit import write_back
+lazy from raftctl.reading.files import opened
+lazy from raftctl.selection import select
 
 ORDERS = {"": "NONE", "ASCEND": "ASCEND", "DESCEND": "DESCEND"}
 TARGETS = {"": "KEY", "KEY": "KEY", "VERSION": "VERSION", "CREATE": "CREATE", "MODIFY": "MOD", "VALUE": "VALUE"}
@@ -167,9 +170,6 @@ def put(*words: str, file: BinaryIO | None, dry_run: bool, force: bool, lease: s
     if file is not None:
         if len(words) > 1 or lease != "0" or ttl or any(switches.values()):
             raise Failure("--filename cannot be used with VALUE or other flags of put", BAD_ARGUMENTS)
-        # Imported here because YAML and the types of Kubernetes would slow down every put and get.
-        from raftctl.edit import write_back
-
         write_back(file, *words, dry_run=dry_run, force=force)
         return
     if dry_run or force:
@@ -323,14 +323,8 @@ def get(
             def fetch(asked: rpc_pb2.RangeRequest) -> Range:
                 return stack.enter_context(read(asked, stream=stream, format_page=format_page))
         else:
-            # Imported here because it is slow, and a cluster does not need it.
-            from raftctl.reading.files import opened
-
             fetch = stack.enter_context(opened(source, skip_hash_check=skip_hash_check)).read
         if globs or grep is not None:
-            # Imported here because a search loads the types of Kubernetes.
-            from raftctl.selection import select
-
             selection = stack.enter_context(select(request, fetch, globs, None if grep is None else raw(grep)))
             found, has_keys = Range(selection.summary, selection), selection.has_candidates
         else:

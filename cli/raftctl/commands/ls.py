@@ -18,6 +18,7 @@ from raftkv.client import rpcs
 from raftkv.errors import PermissionDenied
 from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.prefix import prefix_end
+lazy from raftctl.reading.files import opened
 
 _COUNT_COLUMNS = 7
 """Width of the counts. It is fixed, because lines are printed before the largest count is known."""
@@ -52,9 +53,6 @@ def ls(prefix: str = "", *, rev: int, source: str | None, skip_hash_check: bool)
 
 
 def _file(path: str, prefix: bytes, revision: int, skip_hash_check: bool) -> AbstractAsyncContextManager[Caller]:
-    # Imported here because it is slow, and a cluster does not need it.
-    from raftctl.reading.files import opened
-
     with opened(path, skip_hash_check=skip_hash_check) as file:
         keys = RangeRequest(key=prefix or b"\0", range_end=prefix_end(prefix), revision=revision)
         return contextlib.nullcontext(file.listing(keys))

@@ -18,6 +18,7 @@ from raftkv.client import ClientError
 from raftkv.client.rpcs import ALARM, ALARM_LIST, DOWNGRADE, MOVE_LEADER
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.enum_names import enum_name
+lazy from raftctl.commands.snapshot import defragment_directory
 
 
 @click.command("move-leader", cls=Command, arguments="MEMBER")
@@ -61,9 +62,6 @@ def defrag(*_: str, cluster: bool, data_dir: str | None) -> None:
     if data_dir is not None:
         if cluster:
             raise Failure("--data-dir and --cluster cannot be used together", BAD_ARGUMENTS)
-        # Imported here because it is slow, and the other commands do not need it.
-        from raftctl.commands.snapshot import defragment_directory
-
         defragment_directory(data_dir)
         return
     if program_name() == "etcdutl":

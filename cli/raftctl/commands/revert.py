@@ -4,7 +4,6 @@ import contextlib
 import os
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import click
 
@@ -27,9 +26,10 @@ from raftkv.admin.wording import plural
 from raftkv.protocol.times import parse_time
 from raftkv.system import files, quoting
 from raftkv.system.progress_bars import progress_bars
-
-if TYPE_CHECKING:
-    from raftctl.reading.files import Snapshot
+lazy from raftctl.reading.changes import ClusterChanges
+lazy from raftctl.reading.files import Snapshot, opened
+lazy from raftctl.revert.archive import from_archive
+lazy from raftkv.backup.archive import Target
 
 
 @click.command("revert", cls=Command, arguments="KEY")
@@ -101,24 +101,16 @@ def revert(
         sources.current_revision(client, selection)
         file = None
         if url is not None:
-            # Imported here because they are slow, and the other sources do not need them.
-            from raftctl.revert.archive import from_archive
-            from raftkv.backup.archive import Target
-
             archived = from_archive(client, url, Target(rev, time, timeline), identity=identity)
             file, rev, timeline, warning = stack.enter_context(archived)
             if time is not None and not deleted:
                 # Suggest the exact revision, because "10m ago" would select a different restore point in the next run.
                 repeat += f" (with --rev {rev} --timeline {timeline} instead of --time)"
         elif source is not None:
-            from raftctl.reading.files import opened
-
             file = stack.enter_context(opened(source, skip_hash_check=skip_hash_check))
         target: Deletion | None = Deletion(selection, rev or 0)
         history = stack.enter_context(contextlib.ExitStack())
         if deleted:
-            from raftctl.reading.changes import ClusterChanges
-
             cluster = history.enter_context(ClusterChanges())
             target = (find_namespace if prefix else find_key)(client, file or cluster, selection, view, force=force)
         if target is None:

@@ -2,7 +2,6 @@
 
 import sys
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING
 
 import click
 
@@ -19,10 +18,10 @@ from raftkv.admin.wording import plural
 from raftkv.backup.snapshot.conversion import examine
 from raftkv.client import ClientError, Unavailable
 from raftkv.system.progress_bars import progress_bars
-
-if TYPE_CHECKING:
-    from raftkv.admin.salvage import SalvageReport
-    from raftkv.client import Client, Snapshot
+lazy from raftkv.admin.salvage import SalvageReport, salvage
+lazy from raftkv.client import Client, Snapshot
+lazy from raftkv.server.datadir.offline import defragment, hash_offline
+lazy from raftkv.server.restore.new_data_dir import Plan, Skip, restore
 
 snapshot = CommandGroup(
     "snapshot",
@@ -169,7 +168,7 @@ def status(path: str, *, skip_hash_check: bool) -> None:
     "--bump-revision", type=UINT, metavar="N", help="Skip N revisions; 0 keeps the revision.  [default: 1000000000]"
 )
 @switch("--mark-compacted", help="Compact to the increased revision, which discards the history.")
-def restore(
+def restore_file(
     path: str,
     *,
     wal_dir: str,
@@ -198,9 +197,6 @@ def restore(
         print("Note: --wal-dir has no effect: the WAL is in the data directory", file=sys.stderr)
     if mark_compacted and bump_revision == 0:
         raise Failure("--mark-compacted needs a --bump-revision above 0: remove one of the two flags", BAD_ARGUMENTS)
-    # Imported here because it is slow, and only this command needs it.
-    from raftkv.server.restore.new_data_dir import Plan, Skip, restore
-
     plan = Plan(
         path=path,
         flags=[f"--{name.replace('_', '-')}={value}" for name, value in flags.items() if value is not None],
@@ -219,7 +215,7 @@ def restore(
 @snapshot.command("salvage", arguments="DATA_DIR FILE")
 @switch("--assume-committed", help="Count every entry of the log as committed, as --force-new-cluster does.")
 @switch("--accept-loss", help="If log entries are lost, save the older state before them instead of refusing.")
-def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool) -> None:
+def salvage_directory(source: str, path: str, *, assume_committed: bool, accept_loss: bool) -> None:
     """Save what is intact in the data directory of a stopped member to a new FILE.
 
     Use this if the member's quorum is lost for good, or no other member can repair its damage. FILE has the keys of
@@ -237,9 +233,6 @@ def salvage(source: str, path: str, *, assume_committed: bool, accept_loss: bool
       raftctl snapshot salvage /var/lib/raftkv salvaged.db
       raftctl snapshot salvage /mnt/read-only-copy salvaged.db -w json > missing.json
     """
-    # Imported here because it is slow, and only this command needs it.
-    from raftkv.admin.salvage import salvage
-
     printer = session().printer("json", "simple", "table")
     with refusals(), unwinding_on_signals(), progress_bars() as bars:
         report = salvage(
@@ -306,8 +299,6 @@ def hashkv(path: str, *, rev: int) -> None:
     Example:
       raftctl hashkv backup.db --rev 1000
     """
-    from raftkv.server.datadir.offline import hash_offline
-
     printer = session().printer(*TABLE_FORMATS)
     with refusals():
         found = hash_offline(path, rev)
@@ -321,8 +312,6 @@ def defragment_directory(path: str) -> None:
     Raises:
         Failure: the data directory is in use, or cannot be opened.
     """
-    from raftkv.server.datadir.offline import defragment
-
     with refusals():
         before, after = defragment(path)
     print(f"{path}: {golang.humanize(before)} before, {golang.humanize(after)} now", file=sys.stderr)

@@ -6,9 +6,12 @@ import os
 import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 import click
+lazy from rich.console import Console, Group
+lazy from rich.live import Live
+lazy from rich.table import Table
+lazy from rich.text import Text
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.flags import DURATION, POSITIVE, Command
@@ -21,9 +24,6 @@ from raftkv.admin.top import HEADINGS, LIMIT, MAX_SECONDS, SECONDS, Top, gather
 from raftkv.client import ClientError
 from raftkv.system import stdio
 from raftkv.system.terminal import one_line
-
-if TYPE_CHECKING:
-    from rich.console import Console, Group
 
 REFRESH_SECONDS = 2.0
 _CELL_CHARACTERS = 60
@@ -92,10 +92,6 @@ def top(*, since: float | None, until: float, limit: int) -> None:
 
 async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
     """Redraw the table until the task is cancelled. The last one stays on the screen."""
-    # Imported here because it would slow down scripts.
-    from rich.console import Console
-    from rich.live import Live
-
     problems: list[str] = []
     with Live(
         console=Console(file=stdio.unescaped(sys.stdout)),
@@ -116,10 +112,6 @@ async def _refresh(found: Top, ask: Callable[[], Awaitable[Top]]) -> None:
 
 def _screen(console: Console, found: Top, problems: list[str]) -> Group:
     """Return the table with as many rows as fit on the screen. Long keys and user names wrap in their columns."""
-    from rich.console import Group
-    from rich.table import Table
-    from rich.text import Text
-
     warnings = [Text(one_line(line), "yellow") for line in (*found.gaps(), *problems)]
     most = min(console.height, max(1, *map(len, found.measures.values())))
     for limit, length in [*((rows, _CELL_CHARACTERS) for rows in range(most, 0, -1)), (1, _CELL_CHARACTERS // 2)]:

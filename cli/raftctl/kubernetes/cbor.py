@@ -9,6 +9,8 @@ import math
 from collections import defaultdict
 from typing import Any, NoReturn
 
+lazy import cbor2
+
 from raftctl.golang import valid_text
 
 CBOR = b"\xd9\xd9\xf7"
@@ -24,8 +26,6 @@ def load(value: bytes) -> Any:
         ValueError: the value is damaged, or contains something that JSON cannot express.
         ImportError: cbor2 is missing, because it is not installed by default on Intel Macs.
     """
-    import cbor2
-
     # Refuse all other tags: with cbor2's tags for shared values, a few bytes can describe a huge or cyclic object.
     tags: defaultdict[int, Any] = defaultdict(lambda: _refuse_tag, {_BASE64_TAG: _base64})
     # Below the tag of self-described CBOR, cbor2 would return immutable types instead of dicts and lists.
@@ -46,8 +46,6 @@ def dump(value: Any) -> bytes:
         ValueError: the value contains something that JSON cannot express.
         ImportError: cbor2 is missing.
     """
-    import cbor2
-
     return CBOR + cbor2.dumps(_from_json(value), canonical=True)
 
 

@@ -2,7 +2,7 @@
 
 A value is `k8s:enc:PROVIDER:VERSION:NAME:`, a random nonce, and the ciphertext. aesgcm and KMS also authenticate the
 key under which the value is stored. No message of this module contains a secret, or any text of the configuration that
-could be one. YAML, the ciphers and parts of protobuf are imported on first use, to keep every get fast.
+could be one.
 """
 
 import base64
@@ -14,9 +14,18 @@ from pathlib import Path
 from typing import Any
 
 from google.protobuf.message import DecodeError
+lazy from cryptography.exceptions import InvalidTag
+lazy from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+lazy from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+lazy from cryptography.hazmat.primitives.padding import PKCS7
+lazy from google.protobuf import empty_pb2, unknown_fields
+lazy from nacl.exceptions import CryptoError
+lazy from nacl.secret import SecretBox
 
 from raftctl.failure import BAD_ARGUMENTS, Failure
 from raftctl.golang import quote
+lazy from raftkv.system import yaml_reader
+lazy from raftkv.system.text import InputError
 
 ENCRYPTED = b"k8s:enc:"
 """First bytes of an encrypted value."""
@@ -51,8 +60,6 @@ def key_id(value: bytes) -> bytes:
     """Return the ID of the plugin's key, which is field 2 of a value of KMS v2. Empty for any other value."""
     if not value.startswith(ENCRYPTED + b"kms:v2:"):
         return b""
-    from google.protobuf import empty_pb2, unknown_fields
-
     try:
         found: Any = unknown_fields.UnknownFieldSet(empty_pb2.Empty.FromString(value.split(b":", 5)[-1]))
     except DecodeError:
@@ -136,9 +143,6 @@ def read_keyring(path: Path) -> Keyring:
     Raises:
         Failure: the file is invalid. The error has no cause, because a traceback would quote the file.
     """
-    from raftkv.system import yaml_reader
-    from raftkv.system.text import InputError
-
     source = f"--encryption-config {path}"
     resources: dict[str, list[Provider]] = {}
     try:
@@ -195,9 +199,6 @@ def _cipher(kind: str, key: Any, where: str) -> Provider:
 
 
 def _aescbc(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt: bool) -> bytes:
-    from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
-    from cryptography.hazmat.primitives.padding import PKCS7
-
     cipher, padding = Cipher(algorithms.AES(secret), modes.CBC(nonce)), PKCS7(_AES_BLOCK_BITS)
     for step in (padding.padder(), cipher.encryptor()) if encrypt else (cipher.decryptor(), padding.unpadder()):
         data = step.update(data) + step.finalize()
@@ -205,9 +206,6 @@ def _aescbc(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt: bo
 
 
 def _aesgcm(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt: bool) -> bytes:
-    from cryptography.exceptions import InvalidTag
-    from cryptography.hazmat.primitives.ciphers.aead import AESGCM
-
     try:
         return (AESGCM(secret).encrypt if encrypt else AESGCM(secret).decrypt)(nonce, data, key)
     except InvalidTag:
@@ -216,12 +214,11 @@ def _aesgcm(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt: bo
 
 def _secretbox(secret: bytes, nonce: bytes, key: bytes, data: bytes, *, encrypt: bool) -> bytes:
     try:
-        from nacl.exceptions import CryptoError
-        from nacl.secret import SecretBox
-    except ImportError:
+        box = SecretBox(secret)
+    except ModuleNotFoundError:
         raise Failure("secretbox needs PyNaCl: run `pip install '.[secretbox]'` in a clone of raftkv") from None
     try:
-        return SecretBox(secret).encrypt(data, nonce).ciphertext if encrypt else SecretBox(secret).decrypt(data, nonce)
+        return box.encrypt(data, nonce).ciphertext if encrypt else box.decrypt(data, nonce)
     except CryptoError:
         raise ValueError("wrong secret") from None
 

@@ -13,6 +13,8 @@ from raftctl.printers import Printer
 from raftctl.printers.values import fingerprint, lines, stored_lines
 from raftkv.admin.browse.diff import hunks
 from raftkv.pb.kv_pb2 import Event, KeyValue
+lazy from raftctl.kubernetes.documents import compared_documents, object_document
+lazy from raftctl.kubernetes.managers import author
 
 _SECRET_KIND = re.compile(rb'"kind":\s*"Secret"|[\x06Ff]Secret')
 """The kind of a Secret in JSON, or after its length in protobuf and CBOR."""
@@ -48,8 +50,6 @@ class View:
             return f"encrypted ({label(kv.value)})"
         if not may_be_object(kv.value):
             return None
-        from raftctl.kubernetes.documents import object_document
-
         return object_document(kv, managed_fields=self._managed_fields)
 
     def diff(self, before: KeyValue | None, after: KeyValue | None, render: Render = lines) -> Iterator[str]:
@@ -72,8 +72,6 @@ class View:
             return None
         if event.kv.version > 1 and not event.HasField("prev_kv"):
             return None
-        from raftctl.kubernetes.managers import author
-
         return author(self.plain(event.prev_kv).value, after)
 
     def change(self, event: Event, render: Render = lines) -> Iterator[str]:
@@ -101,8 +99,6 @@ class ViewPrinter(Printer):
 def _compared(sides: list[KeyValue | None], render: Render, *, managed_fields: bool) -> list[list[str]]:
     documents: list[str | None] = [None, None]
     if any(kv is not None and may_be_object(kv.value) for kv in sides):
-        from raftctl.kubernetes.documents import compared_documents
-
         documents = compared_documents(*sides, managed_fields=managed_fields)
     return [
         [] if kv is None else _unless_secret(kv, render) if text is None else text.split("\n")[:-1]

@@ -3,21 +3,16 @@
 import contextlib
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING
 
 from raftctl import golang
 from raftctl.failure import Failure
 from raftkv.system.progress_bars import ProgressBars
-
-if TYPE_CHECKING:
-    from raftkv.backup.archive import BlockDecoder, Bucket
+lazy from raftkv.backup.archive import ArchiveError, BlockDecoder, Bucket, open_bucket, read_identities
 
 
 @contextlib.contextmanager
 def opened_archive(url: str) -> Iterator[Bucket]:
     """Open an archive, and turn its errors into a Failure until the block ends."""
-    from raftkv.backup.archive import ArchiveError, open_bucket
-
     try:
         yield open_bucket(url)
     except ArchiveError as error:
@@ -31,8 +26,6 @@ def make_decoder(identity: str | None) -> BlockDecoder:
     Raises:
         ArchiveError: the file cannot be read, or holds no valid key.
     """
-    from raftkv.backup.archive import BlockDecoder, read_identities
-
     return BlockDecoder(() if identity is None else read_identities(identity))
 
 

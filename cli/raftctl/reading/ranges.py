@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import IO, NamedTuple
+lazy import tempfile
+lazy from concurrent.futures import Future, ThreadPoolExecutor
 
 from raftctl.session import session
 from raftkv.client import internal
@@ -182,9 +184,6 @@ def _encoded(chunks: Iterable[RangeResponse]) -> Iterator[_Encoded]:
 
 def _formatted(pages: Iterable[_Encoded], format_page: Format) -> Iterator[_Encoded]:
     """Yield each page with its output instead of its encoding. Requests stay in this thread, so Ctrl-C ends them."""
-    # Imported here because it would slow down every get.
-    from concurrent.futures import Future, ThreadPoolExecutor
-
     interval = sys.getswitchinterval()
     sys.setswitchinterval(SWITCH_SECONDS)
     try:
@@ -232,9 +231,6 @@ class Spool:
         self._pages.append(place or data)
 
     def _write(self, data: bytes) -> tuple[int, int] | None:
-        # Imported here because it would slow down every get.
-        import tempfile
-
         # Return None to fall back to memory: like etcdctl, raftctl must work without a writable disk.
         with contextlib.suppress(OSError):
             # Disable buffering: data left in the buffer by a failed write would make later reads fail too.

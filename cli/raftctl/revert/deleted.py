@@ -5,7 +5,7 @@ Kubernetes first marks an object with a deletionTimestamp, and would delete a ve
 
 from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from raftctl.failure import Failure, warn
 from raftctl.golang import name
@@ -21,9 +21,7 @@ from raftkv.client import Client
 from raftkv.pb.kv_pb2 import Event, KeyValue
 from raftkv.system import quoting
 from raftkv.system.quoting import Operand
-
-if TYPE_CHECKING:
-    from raftctl.reading.changes import Changes
+lazy from raftctl.reading.changes import Changes
 
 _OLDER_SOURCE = "use --from with an archive or an older snapshot"
 OTHER_KEYS = (

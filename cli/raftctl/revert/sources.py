@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from itertools import chain
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from raftctl.failure import Failure
 from raftctl.reading.ranges import Range, read
@@ -16,10 +16,7 @@ from raftkv.pb.kv_pb2 import KeyValue
 from raftkv.pb.rpc_pb2 import RangeRequest, RangeResponse
 from raftkv.protocol.prefix import prefix_end
 from raftkv.system.progress_bars import ProgressBars
-
-if TYPE_CHECKING:
-    # An export does not need the whole client, whose import is slow.
-    from raftkv.client import Client
+lazy from raftkv.client import Client
 
 
 class Selection(NamedTuple):

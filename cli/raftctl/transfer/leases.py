@@ -1,6 +1,7 @@
 """Calls about the many leases of an export or an import."""
 
 from collections.abc import Callable, Iterable
+lazy from concurrent.futures import ThreadPoolExecutor
 
 from raftkv.client.internal import Connections
 from raftkv.client.rpcs import LEASE_TIME_TO_LIVE
@@ -14,9 +15,6 @@ def for_each[T](call: Callable[[int], T], leases: Iterable[int]) -> dict[int, T]
     """Return the result of a call for each lease. The calls are made concurrently."""
     if not (wanted := list(leases)):
         return {}
-    # Imported here because it would slow down commands whose keys have no leases.
-    from concurrent.futures import ThreadPoolExecutor
-
     pool = ThreadPoolExecutor(CONCURRENT_CALLS)
     try:
         return dict(zip(wanted, pool.map(call, wanted), strict=True))

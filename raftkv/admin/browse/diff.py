@@ -4,6 +4,8 @@ from collections.abc import Iterator, Sequence
 from difflib import Match, SequenceMatcher
 from itertools import count, repeat
 
+lazy from rapidfuzz.distance import Levenshtein, Postfix, Prefix
+
 MAX_EDITS = 2000
 """Maximum number of edits that are searched for. The search takes this many bits for each line."""
 
@@ -75,9 +77,6 @@ def _unchanged(old: Sequence[str], new: Sequence[str]) -> Iterator[Match]:
 
 def _search(a: list[int], b: list[int]) -> list[tuple[int, int, int]]:
     """Return both starts and the size of each common run. Past `MAX_EDITS`, only the common start and end count."""
-    # Imported here, because it would slow down every command that prints a value.
-    from rapidfuzz.distance import Levenshtein, Postfix, Prefix
-
     if (edits := Levenshtein.distance(a, b, score_cutoff=MAX_EDITS)) <= MAX_EDITS:
         return [(one.a, one.b, one.size) for one in Levenshtein.editops(a, b, score_hint=edits).as_matching_blocks()]
     head = Prefix.similarity(a, b)

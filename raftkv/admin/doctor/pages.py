@@ -5,6 +5,8 @@ import contextlib
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
+lazy from prometheus_client.parser import text_string_to_metric_families
+
 from raftkv.client import AsyncClient, ClientError, ClientTls
 from raftkv.client.internal import HTTPS, RELAY, split_relayed, target
 from raftkv.protocol.status import Code
@@ -16,9 +18,6 @@ class MetricsPage:
     """One response to /metrics. It is empty if the member served none."""
 
     def __init__(self, text: str = "") -> None:
-        # Imported here because it is slow, and other users of this module read no metrics.
-        from prometheus_client.parser import text_string_to_metric_families
-
         self._samples: dict[str, list[tuple[dict[str, str], float]]] = {}
         # Given the types, the parser would append _total to the names of those counters of etcd that lack it.
         untyped = "\n".join(line for line in text.split("\n") if not line.startswith("#"))

@@ -15,11 +15,17 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+lazy from botocore import UNSIGNED
+lazy from botocore.config import Config
+lazy from botocore.configprovider import ConfiguredEndpointProvider
+lazy from botocore.session import Session
+
 from raftkv.backup.archive.errors import ArchiveError, missing_extra
 from raftkv.system import pem
 from raftkv.system.text import InputError, decode, read_bytes
 
 if TYPE_CHECKING:
+    # Only its stubs have this name.
     from obstore.store import S3Credential
 
 MAX_FILE_BYTES = 16 << 20
@@ -214,7 +220,7 @@ def _file_versions() -> list[tuple[int, ...]]:
 def _new_session() -> Any:
     """Return a session of botocore with the current contents of the shared files."""
     try:
-        import botocore.session
+        new_session = Session
     except ModuleNotFoundError:
         raise missing_extra("an archive on S3", "s3") from None
     # Its log quotes the responses and the programs that provide credentials.
@@ -225,7 +231,7 @@ def _new_session() -> Any:
         path = os.path.expanduser(default)
         if name in variables or (os.path.isfile(path) and os.access(path, os.R_OK)):
             _check_file(name, variables.get(name, default))
-    session = botocore.session.Session()
+    session = new_session()
     profile = session.get_scoped_config()
     if "mfa_serial" in profile and "role_arn" in profile and "AWS_ACCESS_KEY_ID" not in variables:
         raise ArchiveError("mfa_serial of the AWS profile is not supported: use a profile that asks for no code")
@@ -251,10 +257,6 @@ def _resolve(bucket: str, region: str | None) -> AwsSettings:
 
 def _endpoint(session: Any, region: str) -> str:
     """Return the configured URL of the server, or else Amazon's for the region."""
-    from botocore import UNSIGNED
-    from botocore.config import Config
-    from botocore.configprovider import ConfiguredEndpointProvider
-
     # A client would find this URL too, but refuses a host name with an underscore, as Compose gives its containers.
     url: str | None = ConfiguredEndpointProvider(session.full_config, session.get_scoped_config(), "s3").provide()
     if not url or session.get_config_variable("ignore_configured_endpoint_urls"):

@@ -21,6 +21,8 @@ import struct
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
+lazy import pyrage
+
 from raftkv.backup.archive.errors import ArchiveError, Damaged, missing_extra
 from raftkv.backup.archive.limits import is_manifest, max_decompressed_bytes, max_stored_bytes
 from raftkv.protocol.checksum import crc32c
@@ -72,8 +74,8 @@ class BlockEncoder:
         """Return one block that contains `plain`."""
         payload = compress(plain)
         if self._recipients:
-            encrypt, starts = _pyrage().encrypt, range(0, len(payload), _CHUNK_BYTES)
-            chunks = (encrypt(payload[start : start + _CHUNK_BYTES], self._recipients) for start in starts)
+            starts = range(0, len(payload), _CHUNK_BYTES)
+            chunks = (pyrage.encrypt(payload[start : start + _CHUNK_BYTES], self._recipients) for start in starts)
             payload = b"".join(_U32.pack(len(chunk)) + chunk for chunk in chunks)
         return _block(_ENCRYPTED if self._recipients else _PLAIN, payload)
 
@@ -111,7 +113,7 @@ class BlockDecoder:
     def _decrypt(self, name: str, payload: bytes) -> Iterator[bytes]:
         if not self._identities:
             raise ArchiveError(f"{name} is encrypted: pass the file with the private key as --identity")
-        pyrage, end = _pyrage(), 0
+        end = 0
         while end < len(payload):
             start = end + _U32.size
             end = start + _U32.unpack_from(payload, end)[0]
@@ -218,12 +220,11 @@ def _damaged(name: str, reason: str) -> Damaged:
     return Damaged(f"{name} is damaged ({reason}): replace it with an intact copy")
 
 
-def _pyrage() -> Any:
+def _require_pyrage() -> None:
     try:
-        import pyrage
+        _ = pyrage
     except ModuleNotFoundError:
         raise missing_extra("an encrypted archive", "age") from None
-    return pyrage
 
 
 def _recipient(text: str) -> Any:
@@ -231,7 +232,7 @@ def _recipient(text: str) -> Any:
         raise ArchiveError(
             "a recipient is a private key, which members must not have: pass its public key, which age-keygen -y prints"
         )
-    pyrage = _pyrage()
+    _require_pyrage()
     try:
         return pyrage.x25519.Recipient.from_str(text)
     except pyrage.RecipientError:
@@ -241,7 +242,7 @@ def _recipient(text: str) -> Any:
 
 
 def _identity(text: str) -> Any:
-    pyrage = _pyrage()
+    _require_pyrage()
     try:
         return pyrage.x25519.Identity.from_str(text)
     except pyrage.IdentityError:

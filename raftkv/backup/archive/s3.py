@@ -7,6 +7,9 @@ from collections.abc import Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING, Literal
 
+lazy from obstore.exceptions import InvalidPathError
+lazy from obstore.store import S3Store
+
 from raftkv.backup.archive.aws import hide_secrets, read_settings
 from raftkv.backup.archive.errors import ArchiveError, ObjectMissing, missing_extra
 from raftkv.backup.archive.limits import MAX_OBJECT_BYTES, check_stored_size
@@ -15,7 +18,8 @@ from raftkv.backup.archive.s3_errors import CHECK_HEALTH, STALE_KEY, explain, re
 from raftkv.backup.archive.s3_uploads import SLOWEST_BYTES_PER_SECOND, LongUploads
 
 if TYPE_CHECKING:
-    from obstore.store import ClientConfig, S3Config, S3Store
+    # Only its stubs have these names.
+    from obstore.store import ClientConfig, S3Config
 
 _SILENCE_SECONDS = 30.0
 """Maximum time until a response begins, and between two of its parts. `LongUploads` has other limits."""
@@ -39,10 +43,9 @@ class S3Bucket:
     def __init__(self, bucket: str, prefix: str, *, silence_seconds: float = _SILENCE_SECONDS) -> None:
         self.url = f"s3://{bucket}/{prefix}".removesuffix("/")
         try:
-            from obstore.store import S3Store
+            self._new_store = S3Store
         except ModuleNotFoundError:
             raise missing_extra(f"the archive {self.url}", "s3") from None
-        self._new_store = S3Store
         self._bucket, self._prefix, self._silence_seconds = bucket, prefix, silence_seconds
         self._settings = read_settings(bucket)
         with self._explained("open"):
@@ -148,8 +151,6 @@ class S3Bucket:
 
     def _list_range(self, prefix: str, start: str) -> dict[str, int] | None:
         """List from `start` up to the first name beyond `prefix`. Return None if subfolders are in the way."""
-        from obstore.exceptions import InvalidPathError
-
         found = {}
         try:
             # A larger chunk could request a page that is not needed.

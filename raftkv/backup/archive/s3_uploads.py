@@ -9,12 +9,10 @@ So a long upload has no read timeout, and ends in one of three ways instead:
 import asyncio
 import time
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+
+lazy from obstore.store import S3Store
 
 from raftkv.backup.archive.s3_errors import response_of
-
-if TYPE_CHECKING:
-    from obstore.store import S3Store
 
 SLOWEST_BYTES_PER_SECOND = 16_000
 """Lowest rate of a transfer that must succeed: that of a link of 1 Mbit/s, shared by eight."""

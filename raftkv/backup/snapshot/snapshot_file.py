@@ -9,9 +9,12 @@ import io
 import os
 from collections.abc import Callable, Iterator
 from typing import IO, NamedTuple
+lazy import tempfile
+lazy import zipfile
 
 from raftkv.backup.snapshot.bbolt import pages
 from raftkv.system import files
+lazy from raftkv.system import packing
 
 LEASE_ID, LEASE_TTL, LEASE_REMAINING_TTL = 1, 2, 3
 """Field numbers of etcd's `leasepb.Lease`, which is not part of its API and has no descriptor here."""
@@ -69,11 +72,6 @@ def unpacked(path: str, progress: Progress = no_progress) -> Iterator[IO[bytes]]
     Raises:
         OfflineError: the file cannot be read or unpacked.
     """
-    # Imported here because a member needs them only to restore a file.
-    import tempfile
-
-    from raftkv.system import packing
-
     try:
         with open(path, "rb") as file:
             if not file.seekable():
@@ -122,8 +120,6 @@ def _pieces(path: str, file: io.BufferedReader, stream: IO[bytes]) -> Iterator[b
 
 
 def _only_database(file: IO[bytes]) -> IO[bytes]:
-    import zipfile
-
     with zipfile.ZipFile(file) as packed:
         # zipfile unpacks the other methods without a bound on the memory.
         if any(one.compress_type not in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED) for one in packed.infolist()):

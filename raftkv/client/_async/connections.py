@@ -23,6 +23,7 @@ from raftkv.client.errors import ClientError, Closed, OutcomeUnknown, classify
 from raftkv.client.rpcs import Metadata, Rpc
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code, StatusError
+lazy from raftkv.client._core.relay import RELAY
 
 CLOSED = "the client is closed"
 MEMBER_LIST_SECONDS = 5.0
@@ -114,9 +115,6 @@ class AsyncConnections:
         if endpoint:
             endpoint, member = endpoints.split_relayed(endpoint)
             if member:
-                # Import its messages only now, so that raftctl starts sooner.
-                from raftkv.client._core.relay import RELAY
-
                 relay = replace(RELAY, repeatable=rpc.repeatable, leader=rpc.leader)
                 call = RELAY.request(member_id=member, path=rpc.path, request=request.SerializeToString())
                 return rpc.response.FromString((await self.call(relay, call, timeout, endpoint)).response)

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from raftkv.client._core.endpoints import targets
 from raftkv.client._core.tls import ClientTls, File
 from raftkv.protocol.literals import without_controls
+lazy from raftkv.client._core.credentials import read_credentials
+lazy from raftkv.client._core.variables import check_same_cluster, naming_variables
 
 DEFAULT_ENDPOINT = "localhost:2379"
 FIXTURE_VARIABLE = "RAFTCTL_FIXTURE_ENDPOINTS"
@@ -121,16 +123,11 @@ def configure(
 
 
 def _read_folder(folder: File) -> tuple[str, ClientTls]:
-    # Import it only now, because most starts of raftctl do without it and pathlib.
-    from raftkv.client._core.credentials import read_credentials
-
     listed, tls = read_credentials(folder)
     return os.environ.get(FIXTURE_VARIABLE) or listed, tls
 
 
 def _check_variables(folder: File, source: str, overridden: Collection[str]) -> None:
-    from raftkv.client._core.variables import check_same_cluster, naming_variables
-
     if not os.environ.get(FIXTURE_VARIABLE):
         check_same_cluster(folder, source, naming_variables(overridden))
 

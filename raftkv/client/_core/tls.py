@@ -10,6 +10,12 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Self
 
+lazy from cryptography import x509
+
+lazy from raftkv.protocol.tls_report import describe_pem
+lazy from raftkv.system import pem
+lazy from raftkv.system.certificate_flaws import of_files
+
 type File = str | os.PathLike[str]
 
 
@@ -57,8 +63,6 @@ class ClientTls:
         """
         if (self.certificate is None) != (self.key is None):
             raise ValueError("a client certificate needs both `certificate` and `key`")
-        from raftkv.system import pem
-
         roots = None if self.ca is None else pem.read(self.ca, "certificate").text
         if self.certificate is None or self.key is None:
             return Credentials(roots, None, None, self.server_name)
@@ -77,8 +81,6 @@ class ClientTls:
             credentials = ClientTls(ca="ca.pem", server_name="db1").credentials("10.0.0.1:2379", 5)
             print(credentials.server_name)  # db1
         """
-        from raftkv.system import pem
-
         found = self.read()
         if self.verify:
             # On a system without CAs, gRPC uses its own.
@@ -95,9 +97,6 @@ class ClientTls:
             tls = ClientTls(ca="ca.pem", certificate="client.pem", key="client-key.pem")
             print(tls.validity_problem() or "valid")  # valid
         """
-        from raftkv.protocol.tls_report import describe_pem
-        from raftkv.system import pem
-
         try:
             chain = describe_pem(pem.contents(self.certificate)) if self.certificate else ()
         except OSError, ValueError:
@@ -113,9 +112,6 @@ class ClientTls:
 
     def _presented(self, address: str, seconds: float) -> tuple[bytes, str]:
         """Return a server's certificate in PEM, and a name for which it is valid."""
-        # Imported here because it is slow, and rarely needed.
-        from cryptography import x509
-
         host, _, port = address.rpartition(":")
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
@@ -140,15 +136,11 @@ class ClientTls:
 
 def own_problem(tls: ClientTls, cause: str) -> str:
     """Return `cause`, made more precise if the client's certificate is outdated or has a flaw. Blocks."""
-    from raftkv.system.certificate_flaws import of_files
-
     flaws = [one.text for one in of_files(tls.certificate, tls.ca, "client")] if tls.certificate else []
     return tls.validity_problem() or "; ".join([cause, *flaws])
 
 
 def _load(context: ssl.SSLContext, certificate: File, key: File) -> None:
-    from raftkv.system import pem
-
     with pem.read(certificate, "certificate").for_openssl() as chain, pem.read(key, "private key").for_openssl() as own:
         context.load_cert_chain(chain, own)
 

@@ -5,6 +5,8 @@ import sys
 import weakref
 from typing import Any
 
+lazy from grpc.experimental.gevent import init_gevent  # type: ignore[import-not-found]
+
 SPARE_THREADS = 10
 """Threads in gevent's pool that remain for other work, such as DNS. This is the default size of the pool."""
 
@@ -21,6 +23,4 @@ def prepare(channel: object) -> None:
 
 @functools.cache
 def _initialize() -> None:
-    from grpc.experimental.gevent import init_gevent  # type: ignore[import-not-found]
-
     init_gevent()

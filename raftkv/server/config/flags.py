@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any
+lazy import difflib
 
 from raftkv.protocol.duration import parse_duration
 from raftkv.protocol.literals import ControlCharacter, parse_integer, without_controls
@@ -24,6 +25,7 @@ from raftkv.server.config.settings import Config, ConfigError, check
 from raftkv.server.config.tls_settings import check_tls
 from raftkv.system.failpoints import VARIABLE
 from raftkv.system.terminal import one_line
+lazy from raftkv.server.config.config_file import read_files
 
 SETTINGS = {re.sub("_(ms|seconds)$", "", one.name).replace("_", "-"): one for one in fields(Config) if one.metadata}
 """The field of `Config` for each flag, in the order of the help text."""
@@ -299,8 +301,6 @@ def _read_files(path: str) -> tuple[dict[str, Given], list[str]]:
     # Supervisors pass the null device to hide the default file. Their members start faster without the parser.
     if path == os.devnull or (path == SYSTEM_FILE and not os.path.exists(path)):
         return {}, []
-    from raftkv.server.config.config_file import read_files
-
     return read_files(path, _type_of_key)
 
 
@@ -365,8 +365,6 @@ def _unknown(what: str, name: str, known: Sequence[str]) -> str:
 
 def _closest(name: str, known: Sequence[str], similarity: float = 0.6) -> str:
     """Return the known name that is most similar, or an empty string if none is similar enough."""
-    import difflib
-
     return next(iter(difflib.get_close_matches(name, known, n=1, cutoff=similarity)), "")
 
 

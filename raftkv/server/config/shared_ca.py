@@ -1,11 +1,10 @@
 """Detects that the peer port trusts the CA of the clients, so that TLS alone does not keep users out."""
 
-from typing import TYPE_CHECKING
+lazy from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
+lazy from cryptography.x509 import Certificate
 
 from raftkv.server.config import Config
-
-if TYPE_CHECKING:
-    from cryptography.x509 import Certificate
+lazy from raftkv.system import pem
 
 
 def clients_pass_as_members(config: Config) -> bool:
@@ -15,8 +14,6 @@ def clients_pass_as_members(config: Config) -> bool:
     files = config.trusted_ca_file, config.peer_trusted_ca_file
     if not all(files):
         return False
-    from raftkv.system import pem
-
     try:
         clients, peers = (pem.certificates(pem.contents(file)) for file in files)
     except OSError, ValueError:
@@ -27,8 +24,6 @@ def clients_pass_as_members(config: Config) -> bool:
 
 
 def _vouches_for(trusted: Certificate, authority: Certificate) -> bool:
-    from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
-
     try:
         if trusted.public_key() != authority.public_key():
             authority.verify_directly_issued_by(trusted)

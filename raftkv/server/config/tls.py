@@ -11,6 +11,7 @@ from raftkv.server.config import Config
 from raftkv.server.config.tls_settings import PREFIXES, Port, certificate_of, is_https, listen_urls, openssl_ciphers
 from raftkv.transport.http.revocations import Revocations
 from raftkv.transport.http.tls import DialTls, ListenerTls, Tls
+lazy from raftkv.transport.http.self_signed import ensure_certificate
 
 logger = logging.getLogger(__name__)
 
@@ -84,8 +85,6 @@ def make_files(config: Config) -> None:
     advertised = {"client": config.advertise_client_urls, "peer": config.initial_advertise_peer_urls}
     for port in PREFIXES:
         if needs_own(config, port):
-            from raftkv.transport.http.self_signed import ensure_certificate
-
             certificate, key = own_files(config, port)
             urls = [*(url for _, one, url in listen_urls(config) if one == port), *advertised[port]]
             hosts = [urlsplit(url).hostname or "" for url in urls if is_https(url)]

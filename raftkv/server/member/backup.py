@@ -11,6 +11,7 @@ from raftkv.replica.runtime.protocols import Until
 from raftkv.server.config import Config
 from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.monitoring.backup_metrics import stopped_metrics
+lazy from raftkv.server.member.archiving import Archiving
 
 logger = logging.getLogger(__name__)
 
@@ -29,9 +30,6 @@ class Backup:
         self._metrics: Callable[[], Iterable[str]] = tuple
         self._archiving = None
         if config.backup_url not in ("", "none"):
-            # Other members start faster without the modules of the archive.
-            from raftkv.server.member.archiving import Archiving
-
             self._archiving = Archiving(config, scope)
 
     def attach(self, replica: Replica, thread: Callable[[str], Blocking]) -> None:

@@ -7,7 +7,7 @@ member does.
 
 import random
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, NamedTuple, Protocol
+from typing import NamedTuple, Protocol
 
 from raftkv.load.memory import MemoryBudget
 from raftkv.raft import NodeId
@@ -28,10 +28,7 @@ from raftkv.transport.http import ServerLoad
 from raftkv.transport.http.exchange import Application
 from raftkv.transport.peer.authentication import PeerAuthenticator
 from raftkv.transport.peer.client import CallUrl
-
-if TYPE_CHECKING:
-    from raftkv.backup.archive import Bucket
-
+lazy from raftkv.backup.archive import Bucket
 
 type Remember = Callable[[NodeId], Awaitable[None]]
 """Records durably that messages of a member are accepted.

@@ -10,7 +10,6 @@ import logging
 import os
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raftkv import errors
 from raftkv.pb.rpc_pb2 import Member
@@ -36,9 +35,7 @@ from raftkv.server.start.survey import Surveyor
 from raftkv.store.engine import StoreDamaged
 from raftkv.store.wal import WalError
 from raftkv.transport.peer.client import PeerClient
-
-if TYPE_CHECKING:
-    from raftkv.server.member.timers import ResumedTimers
+lazy from raftkv.server.member.timers import ResumedTimers
 
 logger = logging.getLogger(__name__)
 
@@ -88,12 +85,8 @@ class MemberLifecycle:
         self._starter = Starter(config, host, scope, peer_port, current, repairs)
         self._identity: Identity | None = None
         self._timers: ResumedTimers | None = None
-        self._timers_class: type[ResumedTimers] | None = None
-        if config.resume_timers:
-            # Only embedded members need this module. They import it now, because a repair may delay the replica.
-            from raftkv.server.member import timers
-
-            self._timers_class = timers.ResumedTimers
+        # This imports the class now, because a repair may delay the replica until a deployment has deleted the file.
+        self._timers_class = ResumedTimers if config.resume_timers else None
         self._stopping = False
         self._relapses = 0
         """Number of replicas in a row that have stopped before they counted as healthy."""

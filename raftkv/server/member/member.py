@@ -35,6 +35,9 @@ from raftkv.server.member.resource_scope import ResourceScope
 from raftkv.server.member.states import CurrentState, State
 from raftkv.server.member.system_host import SystemHost, make_tokens
 from raftkv.server.repair.status import RepairStatus
+lazy from raftkv.server.interceptors.audit import with_audit
+lazy from raftkv.server.interceptors.audit_log import AuditLog, RotatingFile
+lazy from raftkv.server.interceptors.peer_audit import with_peer_audit
 
 logger = logging.getLogger(__name__)
 
@@ -269,11 +272,6 @@ class MemberServer:
         Raises:
             StartError: the file cannot be written.
         """
-        # Most members have no audit log, and imports take most of the time of a start.
-        from raftkv.server.interceptors.audit import with_audit
-        from raftkv.server.interceptors.audit_log import AuditLog, RotatingFile
-        from raftkv.server.interceptors.peer_audit import with_peer_audit
-
         path = self.config.audit_log
         try:
             file = RotatingFile(path, max_bytes=self.config.audit_log_max_bytes, backups=self.config.audit_log_backups)

@@ -9,7 +9,6 @@ import itertools
 import logging
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raftkv.pb.peer_pb2 import Description, KnownMembers, RejoinRequest
 from raftkv.replica.runtime.failures import Removed
@@ -42,10 +41,8 @@ from raftkv.system.backoff import Backoff
 from raftkv.system.failpoints import failpoint
 from raftkv.transport.peer.client import PeerClient
 from raftkv.transport.peer.histories import FOUNDED, history_id
-
-if TYPE_CHECKING:
-    from raftkv.server.restore.restorer import Restorer
-    from raftkv.server.start.archive_check import ArchiveCheck
+lazy from raftkv.server.restore.restorer import Restorer
+lazy from raftkv.server.start.archive_check import ArchiveCheck
 
 logger = logging.getLogger(__name__)
 
@@ -142,9 +139,6 @@ class Starter:
         if directory.empty:
             self._config = await with_listed_urls(self._config, host.look_up)
             if self._config.restore_from:
-                # Other members start faster without the modules of the archive.
-                from raftkv.server.restore.restorer import Restorer
-
                 prepared = PreparedRestore(host.disk, self._data_dir, host.segment_bytes)
                 restorer = Restorer(self._config, prepared, directory.offer, host, self._current.wait_for)
                 self._current.enter(State.RESTORING)
@@ -201,9 +195,6 @@ class Starter:
         may_found = directory.empty and not directory.took_part and config.initial_cluster_state == "new"
         if not may_found or config.restore_from or config.backup_url in ("", "none"):
             return None
-        # Other members start faster without the modules of the archive.
-        from raftkv.server.start.archive_check import ArchiveCheck
-
         archive = ArchiveCheck(self._host.open_bucket(config.backup_url), self._host.repair_thread())
         self._scope.task(archive.run())
         return archive

@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING
 
 from raftkv import __version__
 from raftkv.load.memory import MemoryBudget
@@ -36,10 +35,7 @@ from raftkv.transport.peer.client import CallUrl, PeerClient
 from raftkv.transport.peer.connection import Dialer
 from raftkv.transport.peer.resolver import look_up
 from raftkv.transport.peer.unary import ConnectionPool
-
-if TYPE_CHECKING:
-    from raftkv.backup.archive import Bucket
-
+lazy from raftkv.backup.archive import Bucket, open_bucket
 
 PASSWORD_THREADS = 4
 READ_THREADS = 4
@@ -122,8 +118,6 @@ class SystemHost:
         return connections.call
 
     def open_bucket(self, url: str) -> Bucket:
-        from raftkv.backup.archive import open_bucket
-
         return open_bucket(url)
 
     async def look_up(self, name: str) -> list[str]:

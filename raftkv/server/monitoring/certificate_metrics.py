@@ -5,6 +5,7 @@ import contextlib
 from raftkv.server.config import Config
 from raftkv.server.config.tls import check_files
 from raftkv.server.monitoring.metrics import gauge
+lazy from raftkv.system import pem
 
 
 class CertificateMetrics:
@@ -25,7 +26,7 @@ class CertificateMetrics:
     def render(self) -> bytes:
         """Return the metrics in Prometheus' text format; nothing for a member without certificates."""
         with contextlib.suppress(OSError, ValueError):
-            contents = {flag: _read(path) for flag, path in self._paths.items() if path}
+            contents = {flag: pem.contents(path) for flag, path in self._paths.items() if path}
             if contents != self._contents:
                 if self._text:
                     check_files(self._config)
@@ -33,16 +34,7 @@ class CertificateMetrics:
         return self._text.encode()
 
 
-def _read(path: str) -> bytes:
-    # Imported here because a member without TLS does not need it.
-    from raftkv.system import pem
-
-    return pem.contents(path)
-
-
 def _render(contents: dict[str, bytes]) -> str:
-    from raftkv.system import pem
-
     starts, ends = [], []
     for flag, data in contents.items():
         # OpenSSL accepts some files that this library does not. They must not hide the others.

@@ -48,6 +48,7 @@ from raftkv.system.disk import Disk, OsDisk
 from raftkv.system.failpoints import failpoint
 from raftkv.system.quoting import Operand
 from raftkv.transport.peer.histories import RESTORED, history_id
+lazy from raftkv.backup.snapshot.etcd_log import has_later_writes
 
 RESTORING = "restoring"
 INDEX, TERM = 1, 1
@@ -126,9 +127,6 @@ def restore(plan: Plan, *, checking: Progress = no_progress, writing: Progress =
 
 def _check_etcd_log(source: EtcdFile) -> None:
     """Raise OfflineError if the file is the database of an etcd that has crashed, and lacks writes of its log."""
-    # Every member imports this module at its start, but only raftctl reads etcd's log.
-    from raftkv.backup.snapshot.etcd_log import has_later_writes
-
     try:
         lacks_writes = has_later_writes(source.path, source.applied_index)
     except OSError as error:

@@ -12,15 +12,18 @@ import string
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy import jwt
+lazy from cryptography.exceptions import UnsupportedAlgorithm
+lazy from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
 
 from raftkv.load.tasks import BATCH_ITEMS
 from raftkv.protocol.caller import Caller
 from raftkv.protocol.duration import parse_duration
 from raftkv.system.terminal import joined
-
-if TYPE_CHECKING:
-    from raftkv.system.pem import Pem
+lazy from raftkv.system import pem
+lazy from raftkv.system.pem import Pem
 
 logger = logging.getLogger(__name__)
 
@@ -147,8 +150,6 @@ class JwtTokens:
         Raises:
             jwt.InvalidKeyError: a key does not fit the method.
         """
-        import jwt
-
         # `load` refuses a secret that looks like a key. That is right for a public one, but a private key is a secret.
         bind = jwt.Key.from_secret if method.startswith("HS") and b"PRIVATE KEY-----" in public else jwt.Key.load
         self._private = None if private is None else bind(private, method)
@@ -177,8 +178,6 @@ class JwtTokens:
 
     def caller(self, token: str) -> Caller | None:
         """Return the user and auth revision of a token, or None if it is invalid or expired."""
-        import jwt
-
         try:
             claims = self._decode(token) if len(token) <= MAX_CACHED_JWT_CHARACTERS else self._decode_uncached(token)
         except jwt.PyJWTError, ValueError, TypeError, RecursionError:
@@ -239,9 +238,6 @@ def parse_auth_token(setting: str, *, ttl_seconds: float, clock: Clock, now: Clo
 
 
 def _jwt(options: dict[str, str], now: Clock) -> JwtTokens:
-    import jwt
-    from cryptography.exceptions import UnsupportedAlgorithm
-
     unknown = set(options) - {"pub-key", "priv-key", "sign-method", "ttl"}
     if unknown:
         logger.warning("--auth-token: ignoring %s, which is not an option of jwt", min(unknown))
@@ -276,8 +272,6 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
         OSError: a file cannot be read.
         ValueError, TypeError, UnsupportedAlgorithm: the keys are missing or damaged, or do not match.
     """
-    from raftkv.system import pem
-
     # A secret is its bytes, as in etcd, whatever they look like.
     secret, shown = (pem.contents(path) if path else b"" for path in (private, public))
     signing: Key | None = secret or None
@@ -296,11 +290,6 @@ def _keys(method: str, private: str, public: str) -> tuple[Key | None, Key]:
 
 def _key(file: Pem) -> Key:
     """Load a private key, a public key, or the public key of an X.509 certificate, which etcd accepts too."""
-    from cryptography.exceptions import UnsupportedAlgorithm
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key, load_pem_public_key
-
-    from raftkv.system import pem
-
     if certificates := pem.certificates(file.text):
         return certificates[0].public_key()
     block = file.blocks[0]

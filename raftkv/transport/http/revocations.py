@@ -17,8 +17,12 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
 
+lazy from cryptography import x509
+
 from raftkv.protocol.tls_report import series
 from raftkv.system.files import replacing, stamp, sync_name
+lazy from raftkv.system import pem
+lazy from raftkv.system.text import InputError, decode
 
 logger = logging.getLogger(__name__)
 
@@ -146,8 +150,6 @@ class _Record:
 
     def __init__(self, path: Path) -> None:
         """Read the file, if it exists. Raise ValueError if that fails, because revoked certificates would work."""
-        from raftkv.system.text import decode
-
         self.path = path
         self._entries: set[_Serial] = set()
         self._unsaved = self._has_warned = False
@@ -200,11 +202,6 @@ class _Record:
 
 def _read(path: Path) -> set[_Serial]:
     """Return the entries of all lists in a file, each with and without its issuer."""
-    from cryptography import x509
-
-    from raftkv.system import pem
-    from raftkv.system.text import InputError
-
     try:
         data = pem.contents(path, pem.MAX_LIST_BYTES)
         is_pem = b"-----BEGIN X509 CRL-----" in data
@@ -233,8 +230,6 @@ def _chain(connection: ssl.SSLObject) -> list[_Serial]:
 
 def _serial(der: bytes) -> _Serial | None:
     """Return the serial number of a certificate; None if it is ambiguous, or only OpenSSL can parse it."""
-    from cryptography import x509
-
     try:
         # Older CAs of kubeadm have the serial number 0, of which the library warns.
         with warnings.catch_warnings(action="ignore"):

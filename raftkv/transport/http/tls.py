@@ -20,6 +20,8 @@ from typing import Any, Literal
 
 from raftkv.system.files import stamp
 from raftkv.transport.http.revocations import CertificateRefused, Revocations
+lazy from raftkv.system import pem
+lazy from raftkv.system.certificate_flaws import of_files
 
 logger = logging.getLogger(__name__)
 
@@ -243,8 +245,6 @@ def _check_host(certificate: Mapping[str, Any], host: str | None) -> None:
 
 
 def _load(context: ssl.SSLContext, certificate: Path | None, key: Path | None, ca: Path | None) -> None:
-    from raftkv.system import pem
-
     if certificate is not None:
         chain, secret = pem.read(certificate, "certificate"), pem.read(key or certificate, "private key")
         with chain.for_openssl() as chain_path, secret.for_openssl() as key_path:
@@ -255,8 +255,6 @@ def _load(context: ssl.SSLContext, certificate: Path | None, key: Path | None, c
 
 
 def _trust_system(context: ssl.SSLContext) -> None:
-    from raftkv.system import pem
-
     for block in pem.system_authorities():
         context.load_verify_locations(cadata=block.der)
 
@@ -265,8 +263,6 @@ def _flaws(certificate: Path | None, ca: Path | None, role: Literal["server", "c
     """Return the properties of a certificate that OpenSSL refuses, or with `grpc` that either library refuses."""
     if certificate is None:
         return []
-    from raftkv.system.certificate_flaws import of_files
-
     return [one.text for one in of_files(certificate, ca, role) if one.openssl or grpc]
 
 
@@ -314,8 +310,6 @@ class ListenerTls:
         self.requires_certificate = tls.requires_certificate
 
     def _load(self) -> ssl.SSLContext:
-        from raftkv.system import pem
-
         tls = self._tls
         context = tls.context()
         try:

@@ -1,6 +1,5 @@
 """What importing `raftkv.client` does, and the names that it provides."""
 
-import ast
 import configparser
 import dataclasses
 import json
@@ -12,7 +11,6 @@ import typing
 import pytest
 
 from raftkv import client
-from raftkv.client import internal
 from tests.support.paths import ROOT
 
 OBSERVE = """
@@ -69,16 +67,6 @@ def test_each_exported_name_exists_and_no_other() -> None:
     assert all(hasattr(client, name) and name in dir(client) for name in client.__all__)
     with pytest.raises(AttributeError, match="Clint"):
         _ = client.Clint
-
-
-def test_the_internal_interface_has_the_names_that_type_checkers_see() -> None:
-    nodes = ast.walk(ast.parse((ROOT / "raftkv/client/internal.py").read_text()))
-    imports = [node for node in nodes if isinstance(node, ast.ImportFrom) and node.module != "typing"]
-    homes = {alias.name: node.module for node in imports for alias in node.names}
-    assert sorted(homes) == sorted(" ".join(internal._MODULES.values()).split())
-    for name, module in homes.items():
-        assert getattr(internal, name) is getattr(sys.modules[module], name)
-    assert not hasattr(internal, "Scope")
 
 
 @pytest.mark.slow

@@ -1,14 +1,13 @@
 """Blocks: their format, their encryption, and what damage does to them."""
 
 import random
-import sys
 from compression import zstd
 from pathlib import Path
 
 import pytest
 from pyrage import x25519
 
-from raftkv.backup.archive import limits
+from raftkv.backup.archive import block_codec, limits
 from raftkv.backup.archive.block_codec import (
     MAX_IDENTITY_BYTES,
     BlockDecoder,
@@ -22,6 +21,7 @@ from raftkv.backup.archive.limits import MAX_MANIFEST_BYTES
 from raftkv.backup.archive.names import LABEL, ManifestName
 from raftkv.backup.archiver import ArchiveOptions
 from tests.support.builders.blocks import HEADER_BYTES, block, chunks, framed, trailer
+from tests.support.libraries import uninstall
 
 KEY, OTHER_KEY = x25519.Identity.generate(), x25519.Identity.generate()
 PRIVATE, PUBLIC = str(KEY), str(KEY.to_public())
@@ -198,7 +198,7 @@ def test_mistakes_with_keys_are_explained_without_showing_a_private_key(tmp_path
 
 
 def test_only_encryption_needs_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "pyrage", None)
+    uninstall(monkeypatch, "pyrage", block_codec)
     assert decoded(BlockEncoder().encode(b"x")) == [b"x"]
     with pytest.raises(ArchiveError, match=r"pip install '\.\[age\]'"):
         BlockEncoder([PUBLIC])

@@ -2,18 +2,19 @@
 
 import http.server
 import socket
-import sys
 import traceback
 from collections.abc import Iterator
 
 import pytest
 
+from raftkv.backup.archive import s3
 from raftkv.backup.archive.bucket import Bucket
 from raftkv.backup.archive.errors import ArchiveError, Damaged, ObjectMissing
 from raftkv.backup.archive.limits import MAX_OBJECT_BYTES
 from raftkv.backup.archive.s3 import S3Bucket
 from raftkv.backup.archive.urls import open_bucket
 from tests.support.buckets import clear_aws_settings
+from tests.support.libraries import uninstall
 from tests.support.programs.s3_proxy import serving
 
 
@@ -114,6 +115,6 @@ def test_an_invalid_variable_is_named_but_not_shown(name: str, value: str, monke
 
 
 def test_the_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "obstore.store", None)
+    uninstall(monkeypatch, "obstore.store", s3)
     with pytest.raises(ArchiveError, match=r"pip install '\.\[s3\]'"):
         open_bucket("s3://bucket")

@@ -8,7 +8,6 @@ import base64
 import importlib.util
 import json
 import random
-import sys
 import tracemalloc
 import zlib
 from pathlib import Path
@@ -22,6 +21,7 @@ from raftctl.kubernetes.encode import encode
 from raftctl.kubernetes.objects import NotAnObject, decode, has_unknown_fields, parse
 from raftctl.kubernetes.yaml import dump, load
 from raftkv.protocol.checksum import crc32c
+from tests.support.libraries import uninstall
 
 DATA = Path(__file__).parent / "data"
 VALUES = {name: base64.b64decode(value) for name, value in json.loads((DATA / "encodings.json").read_text()).items()}
@@ -71,7 +71,7 @@ def test_cbor_is_encoded_as_by_the_api_server() -> None:
 
 
 def test_a_missing_library_is_named_and_affects_no_other_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(sys.modules, "cbor2", None)
+    uninstall(monkeypatch, "cbor2", cbor)
     shown = decode(VALUES["compressed JSON"])
     with pytest.raises(NotAnObject, match="pip install 'cbor2"):
         decode(VALUES["CBOR"])
