@@ -7,7 +7,7 @@ import os
 import socket
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -19,8 +19,9 @@ from raftkv.server.config.memory import describe
 from raftkv.server.config.tls_settings import tls_warnings
 from raftkv.server.member import MemberServer
 from raftkv.server.member.activity import reporting_to_systemd
-from raftkv.system import fallbacks, garbage, logs, memory, resources, signals
+from raftkv.system import garbage, logs, memory, resources, signals
 from raftkv.system.build_info import VERSION
+from raftkv.system.event_loops import new_event_loop
 lazy from raftkv.replica.runtime.failures import explain
 
 logger = logging.getLogger("raftkv")
@@ -50,10 +51,8 @@ def serve(config: Config, bound: dict[str, socket.socket]) -> int:
 def _serve(config: Config, bound: dict[str, socket.socket]) -> int:
     for warning in (*environment_warnings(os.environ), *config.warnings, *tls_warnings(config)):
         logger.warning(warning)
-    for fallback in fallbacks.of_member():
-        logger.warning(str(fallback))
     resources.raise_file_limit()
-    with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+    with asyncio.Runner(loop_factory=new_event_loop) as runner:
         return runner.run(_run(_with_memory_limit(config), bound))
 
 
@@ -70,19 +69,6 @@ def _with_memory_limit(config: Config) -> Config:
             MIN_LIMIT_BYTES >> 20,
         )
     return config
-
-
-def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
-    """Return uvloop's event loop factory if uvloop is installed, and otherwise asyncio's.
-
-    uvloop saves a fifth of the CPU time of a request.
-    """
-    try:
-        from uvloop import new_event_loop
-    except ImportError:
-        # The default loop of Windows lacks `add_reader`, with which the server accepts connections.
-        return asyncio.SelectorEventLoop
-    return new_event_loop
 
 
 async def _run(config: Config, bound: dict[str, socket.socket]) -> int:

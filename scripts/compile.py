@@ -11,7 +11,7 @@ skips many passes of `-O1`. That costs 1 to 4% more CPU time per request. The re
 because a cluster is down until its restore ends. Writing a constructor into each dataclass before it is compiled would
 make sequential writes 4 to 5% faster, but users would run code that is not in the repository.
 
-Compiled code is stricter, and mypyc has bugs, as seen in version 2.4:
+Compiled code is stricter, and mypyc has bugs:
 
 - An interpreted class cannot inherit from a compiled one, and methods of compiled objects cannot be replaced. Tests
   that do so are marked `plain_python`, with the reason.
@@ -206,7 +206,7 @@ def missing() -> str | None:
 
 
 def unsafe(source: str) -> list[int]:
-    """Return the lines that mypyc 2.4 compiles incorrectly: `await` in a `finally` block. After such a coroutine has
+    """Return the lines that mypyc 2.5 compiles incorrectly: `await` in a `finally` block. After such a coroutine has
     raised an exception once, it raises it again whenever it succeeds. `async with` is affected as well."""
     lines = []
     for node in ast.walk(ast.parse(source)):
@@ -254,7 +254,7 @@ def compile_modules(modules: Sequence[str], target: Path) -> None:
 def modernize_throw(runtime: Path) -> None:
     """Make a compiled `await` call `throw(error)`, in this build's copy of mypyc's runtime. Exit if that has changed.
 
-    mypyc 2.4 passes a cancellation on with `throw(type, error, traceback)`, which warns since Python 3.12. Where
+    mypyc 2.5 passes a cancellation on with `throw(type, error, traceback)`, which Python has deprecated. Where
     warnings are errors, the warning would replace the cancellation. The error already has its traceback.
     """
     code, arguments = runtime.read_text(encoding="utf-8"), "(_m, type, value, traceback, NULL)"

@@ -7,9 +7,9 @@ The names must remain etcd's, because gRPC paths and server reflection expose th
 different class with the same encoding: convert it with `SerializeToString` and `FromString`.
 """
 
-from typing import Any, Final
+from typing import Final
 
-from google.protobuf.descriptor import Descriptor, FieldDescriptor
+from google.protobuf.descriptor import Descriptor
 from google.protobuf.descriptor_pool import DescriptorPool
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
@@ -23,17 +23,9 @@ MAX_TXN_NESTING: Final = (MAX_DEPTH - 4) // 2
 """Levels of transactions within a transaction. Each takes two messages, as do the log entry and the last operation."""
 NESTING_REMEDY: Final = f"nest at most {MAX_TXN_NESTING} levels of transactions within a transaction"
 
-# protobuf 6.31 added `is_repeated`, and protobuf 7 removed `label`.
-_HAS_IS_REPEATED: Final = hasattr(FieldDescriptor, "is_repeated")
-
 
 def message_class(descriptor: Descriptor, module: str) -> type[Message]:
     """Return the class of a message for the generated module named `module`, where pickle will look for it."""
     built = GetMessageClass(descriptor)
     built.__module__ = module
     return built
-
-
-def is_repeated(field: Any) -> bool:
-    """Return whether a `FieldDescriptor` describes a list or a map, with any supported version of protobuf."""
-    return bool(field.is_repeated if _HAS_IS_REPEATED else field.label == FieldDescriptor.LABEL_REPEATED)

@@ -16,7 +16,6 @@ These modules hold everything that differs between Linux, macOS and Windows:
 - `memory`: the limit of the control group, and the memory that is used and left.
 - `terminal`: broken pipes, and whether there is a terminal or a desktop.
 - `clocks`: a clock that tests cannot freeze, and the boot clock.
-- `fallbacks`: libraries that run without their native code.
 - `windows`: the calls of Windows that Python lacks.
 
 Their functions raise OSError if the system refuses a call. On Windows, those for supervised members raise

@@ -61,7 +61,6 @@ _TAG = "tag:yaml.org,2002:"
 _COLLECTION_TAGS = (None, "!", *(_TAG + name for name in ("map", "omap", "pairs", "seq", "set")))
 _TAGGED_TYPES = {"null": (type(None),), "bool": (bool,), "int": (int,), "float": (int, float), "timestamp": (str,)}
 
-NO_LIBYAML = "PyYAML was built without libyaml: run `pip install --force-reinstall --only-binary PyYAML PyYAML`"
 _SECOND_DOCUMENT = "a second document begins: give each document its own file"
 _TOO_DEEP = f"it is nested deeper than the limit of {MAX_DEPTH} levels: flatten it"
 _TOO_MANY = (
@@ -203,8 +202,6 @@ def _json_node(value: Any, depth: int) -> Node:
 
 
 def _parse_yaml(data: bytes) -> Node:
-    if not hasattr(yaml, "CSafeLoader"):
-        raise _Refusal(NO_LIBYAML)
     if any(islice(_DIRECTIVE.finditer(data), MAX_DIRECTIVES, None)):
         raise _Refusal(f"it has more than the limit of {MAX_DIRECTIVES:,} %TAG directives: remove them")
     try:

@@ -33,7 +33,6 @@ from raftctl.kubernetes.objects import (
 )
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import Field, fields, message_class
-from raftkv.pb.descriptors import is_repeated
 from raftkv.system.yaml_reader import without_surrogates
 
 _PATH_CHARACTERS = 1000
@@ -169,7 +168,7 @@ def _fill(message: Any, value: Any, path: _Path) -> None:
     described = fields(message.DESCRIPTOR)
     if set_special := _SPECIAL.get(message.DESCRIPTOR.name):
         set_special(message, value, path)
-    elif described and described[0].inline and is_repeated(described[0].descriptor):
+    elif described and described[0].inline and described[0].descriptor.is_repeated:
         _set(message, described[0], value, path)
     else:
         left = dict(_expect(dict, {} if value is None else value, path))
@@ -198,7 +197,7 @@ def _set(message: Any, field: Field, value: Any, path: _Path) -> None:
                 entries[key] = _scalar(inner, one, path.field(key))
             else:
                 _fill(entries[key], one, path.field(key))
-    elif is_repeated(field.descriptor):
+    elif field.descriptor.is_repeated:
         items = getattr(message, field.name)
         for number, one in enumerate(_expect(list, [] if value is None else value, path)):
             if field.message is None:

@@ -26,7 +26,6 @@ from raftctl.kubernetes.encryption import label
 from raftctl.kubernetes.numbers import Number
 from raftctl.kubernetes.quantity import canonical
 from raftctl.kubernetes.schema import RELEASE, Field, fields, message_class
-from raftkv.pb.descriptors import is_repeated
 
 PROTOBUF = b"k8s\0"
 """First bytes of an object stored as protobuf. A runtime.Unknown message follows, which wraps the object's own."""
@@ -176,7 +175,7 @@ def _from_cbor(value: bytes) -> Any:
     try:
         return cbor.load(value)
     except ImportError:
-        remedy = "run `pip install 'cbor2>=6.3'`, which needs Rust on an Intel Mac"
+        remedy = "run `pip install cbor2`, which needs Rust on an Intel Mac"
         raise NotAnObject(f"CBOR, which needs cbor2: {remedy}") from None
 
 
@@ -204,7 +203,7 @@ def _converter(message: Descriptor) -> Convert:
     if known is not None:
         return known
     described = fields(message)
-    if described and described[0].inline and is_repeated(described[0].descriptor):
+    if described and described[0].inline and described[0].descriptor.is_repeated:
         return lambda value: [valid_text(item) for item in value.items]
     rules: dict[FieldDescriptor, tuple[str, Convert | None, bool]] = {}
     defaults: list[tuple[str, Callable[[], Any]]] = []
@@ -227,7 +226,7 @@ def _converter(message: Descriptor) -> Convert:
     # Cache the converter before building those of the fields, because a type can contain itself.
     _converters[message] = convert
     for field in described:
-        struct = field.message is not None and not is_repeated(field.descriptor)
+        struct = field.message is not None and not field.descriptor.is_repeated
         omitted_if_empty = field.omit_zero or (field.omit_empty and not field.pointer and not struct)
         change = _field_converter(field)
         rules[field.descriptor] = ("" if field.inline else field.json_name, change, omitted_if_empty)
@@ -244,7 +243,7 @@ def _field_converter(field: Field) -> Convert | None:
         # protobuf iterates over a map in another order in each process. Go's JSON sorts the keys.
         return lambda items: {valid_text(key): inner(value) for key, value in sorted(items.items(), key=_key_bytes)}
     one = _converter(field.message) if field.message is not None else _SCALARS.get(field.descriptor.type)
-    if not is_repeated(field.descriptor):
+    if not field.descriptor.is_repeated:
         return one
     return list if one is None else lambda items: [one(item) for item in items]
 
@@ -252,7 +251,7 @@ def _field_converter(field: Field) -> Convert | None:
 def _default(field: Field, change: Convert | None) -> Callable[[], Any]:
     """Return a function that creates the value to show for an unset field."""
     descriptor = field.descriptor
-    if field.pointer or is_repeated(descriptor) or descriptor.type == FieldDescriptor.TYPE_BYTES:
+    if field.pointer or descriptor.is_repeated or descriptor.type == FieldDescriptor.TYPE_BYTES:
         return lambda: None
     if field.message is None:
         return lambda: descriptor.default_value

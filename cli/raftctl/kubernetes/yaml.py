@@ -16,12 +16,10 @@ import yaml
 from yaml.representer import SafeRepresenter
 from yaml.resolver import Resolver
 
-from raftctl.failure import Failure
 from raftctl.kubernetes.numbers import Number, is_rounded
 from raftkv.system.yaml_reader import (
     CONSTANTS,
     MAX_BYTES,
-    NO_LIBYAML,
     Node,
     encoding,
     parse,
@@ -163,10 +161,7 @@ def dump(value: Any) -> str:
 
     Raises:
         RecursionError: the value is nested too deeply.
-        Failure: libyaml is missing.
     """
-    if not hasattr(yaml, "CSafeDumper"):
-        raise Failure(NO_LIBYAML)
     events: list[yaml.Event] = [*_START]
     _add_events(value, events)
     events += _END

@@ -11,7 +11,6 @@ from google.protobuf.message import Message
 from raftctl import golang
 from raftctl.printers import Printer, event_type, write_all, write_line, write_lines
 from raftkv.pb import kv_pb2, rpc_pb2
-from raftkv.pb.descriptors import is_repeated
 from raftkv.protocol.enum_names import enum_name
 
 _ORDER = {
@@ -93,7 +92,7 @@ class FieldsPrinter(Printer):
                 yield f'"Endpoint" : {_text(endpoint)}'
                 continue
             field = message.DESCRIPTOR.fields_by_name[name]
-            values = getattr(message, name) if is_repeated(field) else [getattr(message, name)]
+            values = getattr(message, name) if field.is_repeated else [getattr(message, name)]
             if field.message_type is not None:
                 if (name == "prev_kv" or field.containing_oneof) and not message.HasField(name):
                     continue

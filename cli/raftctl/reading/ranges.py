@@ -5,7 +5,7 @@ such as the reader of a pipe or the destination of a mirror. They are kept in a 
 With `-w json`, that file holds the output, which is at least a third larger.
 
 etcd limits a page by its number of keys, also in RangeStream, and tells the size of no value in advance. So a page is
-bounded by refusing a large response, and asking for fewer keys. grpcio 1.85 refuses it before it receives the content.
+bounded by refusing a large response, and asking for fewer keys. grpcio refuses it before it receives the content.
 """
 
 import contextlib

@@ -222,7 +222,6 @@ class Remedy(Enum):
         "authentication, and repeat `raftctl cluster grant` for each user that the cluster has lost."
     )
     NAME_PEERS = "Restart each member with the common names of all peer certificates in --peer-cert-allowed-cn."
-    REPAIR_LIBRARY = "Follow the warning that the member logged at its start, and restart it."
     BYPASS_PROXY = "If a proxy is in the way, give the members' own client URLs as --endpoints."
     ONE_CLIENT_PORT = "If it is etcd, start it without --listen-client-http-urls, which moves /metrics to another port."
     STATUS_AS_ROOT = "Ask as root, because etcd 3.6 reports them to no other user."

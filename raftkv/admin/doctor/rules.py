@@ -15,7 +15,7 @@ def shared_ca(facts: Facts) -> Iterator[Finding]:
         summary = f"Every user with a certificate can bypass all permissions at the peer port of {listed(names)}."
         evidence = [
             "The peer port trusts the CA of the clients, and allows all names.",
-            "Another member cannot name its certificate: it runs an older release, or a proxy replaces certificates.",
+            "Another member cannot name its certificate, because a proxy replaces certificates.",
         ]
         yield Finding("warning", "shared-ca", names, summary, evidence, advise(Remedy.NAME_PEERS))
 
@@ -66,7 +66,6 @@ RULES = (
     repairs.damaged_stores,
     availability.membership,
     shared_ca,
-    speed.libraries,
     blind_spots,
 )
 """All rules. Causes come before their effects, because the first of a member's worst problems becomes its state."""

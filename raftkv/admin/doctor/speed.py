@@ -9,7 +9,7 @@ from raftkv.admin.doctor import suggestions
 from raftkv.admin.doctor.facts import Facts, MemberFacts, Observation
 from raftkv.admin.doctor.remedies import Remedy, advise
 from raftkv.admin.doctor.report import Finding, Severity
-from raftkv.admin.wording import duration, listed, plural
+from raftkv.admin.wording import duration, plural
 
 SYNCS = "etcd_disk_wal_fsync_duration_seconds"
 SLOW_BUCKET = "0.064"
@@ -180,12 +180,3 @@ def elections(facts: Facts) -> Iterator[Finding]:
             advise(Remedy.FIND_ELECTION_CAUSE, Remedy.RAISE_ELECTION_TIMEOUT),
             ["raftctl doctor --observe 1m"],
         )
-
-
-def libraries(facts: Facts) -> Iterator[Finding]:
-    """Report members whose libraries run without their native code."""
-    for one in facts.members:
-        if slow := [labels["library"] for labels, _ in one.seen.after.samples("raftkv_slow_library")]:
-            summary = f"The installation of {one.name} slows down all its requests."
-            evidence = [f"It runs without the native code of {listed(slow)}."]
-            yield Finding("warning", "slow-library", [one.name], summary, evidence, advise(Remedy.REPAIR_LIBRARY))

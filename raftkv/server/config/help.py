@@ -9,7 +9,6 @@ from click import HelpFormatter
 
 from raftkv import ETCD_API_VERSION
 from raftkv.server.config.flags import FLAGS, PUBLIC, SETTINGS
-from raftkv.system import fallbacks
 from raftkv.system.build_info import VERSION
 
 _TEXT = """\
@@ -45,8 +44,7 @@ def versions() -> str:
     # When run as `etcd`, print etcd's line first: some installers read the version from the first line.
     if os.path.basename(sys.argv[0]) == "etcd":
         lines.reverse()
-    warnings = [f"Warning: {fallback}" for fallback in fallbacks.of_member()]
-    return "\n".join([*lines, f"Python {platform.python_version()}", *warnings])
+    return "\n".join([*lines, f"Python {platform.python_version()}"])
 
 
 def shown_default(flag: str) -> str:

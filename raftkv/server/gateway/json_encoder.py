@@ -12,7 +12,6 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from raftkv.pb import kv_pb2
-from raftkv.pb.descriptors import is_repeated
 from raftkv.server.gateway.json_text import dumps
 
 type _Encoder = Callable[[Any], bytes]
@@ -27,7 +26,7 @@ def encode(message: Message) -> bytes:
 def _field_encoder(field: FieldDescriptor) -> _Encoder:
     """Return the function that encodes a field with its name."""
     name, element = b'"%b":' % field.name.encode(), _element_encoder(field)
-    if is_repeated(field):
+    if field.is_repeated:
         return lambda values: b"%b[%b]" % (name, b",".join(map(element, values[:])))
     return lambda value: name + element(value)
 

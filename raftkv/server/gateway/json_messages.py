@@ -23,7 +23,7 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.message import Message
 from google.protobuf.message_factory import GetMessageClass
 
-from raftkv.pb.descriptors import MAX_DEPTH, is_repeated
+from raftkv.pb.descriptors import MAX_DEPTH
 from raftkv.protocol.wire import field_at, run_end
 from raftkv.server.gateway.json_encoder import encode
 from raftkv.server.gateway.json_text import TOO_DEEP, InvalidJson, JsonNumber, dumps, parse_first_value
@@ -68,20 +68,20 @@ def json_chunks(kind: type[Message], encoded: Rope) -> Iterator[bytes]:
     separator = b""
     for number, runs in groupby(_runs(encoded), key=lambda run: run[0]):
         field = kind.DESCRIPTOR.fields_by_number[number]
-        name = b'"%b":%b' % (field.name.encode(), b"[" if is_repeated(field) else b"")
+        name = b'"%b":%b' % (field.name.encode(), b"[" if field.is_repeated else b"")
         for index, (_, run) in enumerate(runs):
             if len(run) > CHUNK_BYTES and field.message_type is not None:
                 _, start, _ = field_at(run.read(0, _FIELD_HEAD_BYTES), 0)
                 value = json_chunks(GetMessageClass(cast(Descriptor, field.message_type)), run[start:])
             elif (whole := encode(kind.FromString(bytes(run)))) != b"{}":
-                value = iter([whole[1 + len(name) : -2 if is_repeated(field) else -1]])
+                value = iter([whole[1 + len(name) : -2 if field.is_repeated else -1]])
             else:
                 # The field has its default value.
                 continue
             yield separator if index else separator + name
             yield from value
             separator = b","
-        if is_repeated(field):
+        if field.is_repeated:
             yield b"]"
     yield b"}"
 
@@ -134,15 +134,15 @@ def _fill(message: Message, value: Any, depth: int) -> None:
         union = field.containing_oneof
         if union is not None and message.WhichOneof(union.name):
             raise InvalidJson(f'proto: error parsing "{name}", oneof {union.full_name} is already set')
-        if is_repeated(field) and type(item) is not list:
+        if field.is_repeated and type(item) is not list:
             raise _unexpected(item)
         current = getattr(message, field.name)
         if field.message_type is not None:
-            for one in item if is_repeated(field) else [item]:
-                inner = current.add() if is_repeated(field) else current
+            for one in item if field.is_repeated else [item]:
+                inner = current.add() if field.is_repeated else current
                 inner.SetInParent()
                 _fill(inner, one, depth - 1)
-        elif is_repeated(field):
+        elif field.is_repeated:
             current.extend([known for one in item if (known := _scalar(field, one)) is not None])
         elif (known := _scalar(field, item)) is not None:
             setattr(message, field.name, known)

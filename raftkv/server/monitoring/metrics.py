@@ -29,7 +29,7 @@ from raftkv.server.config import Config
 from raftkv.server.config.etcd_flags import ENABLED_GATES, FEATURE_GATES
 from raftkv.server.monitoring.health import HealthChecks
 from raftkv.store.mvcc.gaps import count_writes
-from raftkv.system import fallbacks, resources
+from raftkv.system import resources
 from raftkv.system.disk import DiskTimes
 from raftkv.system.histogram import Histogram
 from raftkv.system.resources import UNLIMITED
@@ -144,8 +144,6 @@ class Metrics:
         yield gauge("etcd_server_id", "Always 1.", [({"server_id": f"{node.id:x}"}, 1)])
         yield gauge("etcd_server_version", "Always 1.", [({"server_version": version}, 1)])
         yield gauge("etcd_cluster_version", "Always 1.", [({"cluster_version": version.rpartition(".")[0]}, 1)])
-        slow = [({"library": fallback.library}, 1) for fallback in fallbacks.of_member()]
-        yield gauge("raftkv_slow_library", "1 for each library that runs without its native code.", slow)
         applied = _by_operation(components.timings.applied, "op", version="v3")
         yield histogram("etcd_server_apply_duration_seconds", "Time to apply an operation.", applied)
         requests = _by_operation(components.timings.requests, "type")

@@ -37,7 +37,7 @@ MAX_SIMPLE_TOKENS = 500_000
 JWT_CACHE_SIZE = 16_384
 """Number of JSON web tokens whose signatures are remembered after they were made, and likewise after a check."""
 MAX_CACHED_JWT_CHARACTERS = 2048
-"""Length above which a token is checked every time. Older versions of PyJWT accept any padding in a signature."""
+"""Length above which a token is checked every time. This bounds the memory of the cache."""
 DEFAULT_JWT_TTL_SECONDS = 300.0
 METHODS = (
     *("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"),

@@ -25,7 +25,7 @@ from raftkv.pb import (
     v3election_pb2,
     v3lock_pb2,
 )
-from raftkv.pb.descriptors import POOL, is_repeated
+from raftkv.pb.descriptors import POOL
 from tests.support.paths import ROOT
 
 MODULES = (auth_pb2, health_pb2, kv_pb2, log_pb2, peer_pb2, reflection_pb2, rpc_pb2, v3election_pb2, v3lock_pb2)
@@ -37,7 +37,7 @@ def describe(field: FieldDescriptor) -> str:
     names = {value: name[5:].lower() for name, value in vars(FieldDescriptor).items() if name.startswith("TYPE_")}
     kind = field.message_type or field.enum_type
     text = kind.full_name if kind else names[field.type]
-    text = f"repeated {text}" if is_repeated(field) else text
+    text = f"repeated {text}" if field.is_repeated else text
     oneof = f" oneof {field.containing_oneof.name}" if field.containing_oneof else ""
     return f"field {field.full_name} {field.number} {text}{oneof}"
 

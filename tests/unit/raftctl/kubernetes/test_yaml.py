@@ -11,7 +11,6 @@ import yaml
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftctl.failure import Failure
 from raftctl.kubernetes import yaml as module
 from raftctl.kubernetes.yaml import dump
 from tests.support.programs.kubernetes import AMBIGUOUS_TEXTS
@@ -91,12 +90,3 @@ def test_keys_with_long_numbers_wrap_around_as_in_go() -> None:
     keys = ["9" + "0" * 90 + "1", "5" + "0" * 80 + "2", str(2**64 + 3)]
     assert list(load(dump(dict.fromkeys(keys[::-1], 0)).encode())) == keys
     assert len(dump({"1" * 500_000: 0, "2" * 500_000: 0})) < 1_000_100
-
-
-def test_a_missing_libyaml_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(yaml, "CSafeDumper")
-    monkeypatch.delattr(yaml, "CSafeLoader")
-    with pytest.raises(Failure, match="without libyaml: run `pip install"):
-        dump({})
-    with pytest.raises(ValueError, match="without libyaml: run `pip install"):
-        load(b"a: 1")

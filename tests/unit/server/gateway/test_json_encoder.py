@@ -8,7 +8,6 @@ from google.protobuf import json_format
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
-from raftkv.pb.descriptors import is_repeated
 from raftkv.server.gateway import json_messages
 from raftkv.server.gateway.json_encoder import encode
 from raftkv.server.gateway.json_messages import transcode
@@ -35,13 +34,13 @@ def scalar(rng: random.Random, field: FieldDescriptor) -> Any:
 def fill(rng: random.Random, message: Message, depth: int = 0) -> Message:
     for field in message.DESCRIPTOR.fields:
         current = getattr(message, field.name)
-        for _ in range(rng.randrange(4) if is_repeated(field) else rng.random() < 0.9):
-            if field.message_type is None and is_repeated(field):
+        for _ in range(rng.randrange(4) if field.is_repeated else rng.random() < 0.9):
+            if field.message_type is None and field.is_repeated:
                 current.append(scalar(rng, field))
             elif field.message_type is None:
                 setattr(message, field.name, scalar(rng, field))
             elif depth < 5 and (field.containing_oneof is None or rng.random() < 0.4):
-                inner = current.add() if is_repeated(field) else current
+                inner = current.add() if field.is_repeated else current
                 inner.SetInParent()
                 fill(rng, inner, depth + 1)
     return message
