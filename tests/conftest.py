@@ -86,7 +86,7 @@ def pytest_collection(session: pytest.Session) -> Generator[None, object, object
     They live until the end, and each full collection would traverse them. What tests create is collected as usual.
     """
     # At its first use, Hypothesis asks the collector what refers to its random generator, and warns if nothing does.
-    # Since Python 3.14, the freeze would hide that object.
+    # The freeze would hide that object.
     given(strategies.none())(lambda _: None)()
     gc.disable()
     try:

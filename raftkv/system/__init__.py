@@ -9,6 +9,7 @@ These modules hold everything that differs between Linux, macOS and Windows:
 - `sockets`: socket options, Unix sockets and port reservation.
 - `short_paths`: paths that fit into the address of a Unix socket.
 - `socket_passing`: a child process that receives sockets.
+- `event_loops`: the event loop of a member.
 - `signals`: signal numbers and handlers.
 - `processes`: fork hooks, child processes and thread names.
 - `process_tree`: a command and its descendants.

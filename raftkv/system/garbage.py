@@ -41,9 +41,6 @@ def tune_interpreter() -> None:
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS, 3, 2)
-    if not gc.get_threshold()[2]:
-        # This is the incremental collector of some releases of Python 3.14, which skips every second collection.
-        gc.set_threshold(YOUNG_OBJECTS // 2)
     gc.callbacks.append(_set_aside)
     sys.setswitchinterval(0.0005)
     # Freeing a large block raises glibc's mmap and trim thresholds (mallopt(3)). Otherwise glibc would return the
@@ -81,8 +78,6 @@ def _set_aside(phase: str, info: dict[str, int]) -> None:
 
     Such a collection means that the heap grows, for example with new clients, whose objects are thus visited only once.
     If there is garbage, the survivors may be calls in progress that will leave cycles too. Freezing would leak them.
-    The incremental collector also reports the collections that it skips, after which the young objects remain.
     """
-    few = YOUNG_OBJECTS // 100
-    if phase == "stop" and (info["generation"] == 2 or (info["collected"] < few and _count_young_objects() < few)):
+    if phase == "stop" and (info["generation"] == 2 or info["collected"] < YOUNG_OBJECTS // 100):
         gc.freeze()

@@ -102,7 +102,7 @@ class Authority:
 
 
 def trusting(authority: Path) -> ssl.SSLContext:
-    """Return a client context. Since Python 3.13, `create_default_context` rejects certificates like these."""
+    """Return a client context. `create_default_context` rejects certificates like these."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(authority)
     return context

@@ -17,8 +17,6 @@ busy event loop forked or another library has a channel, `Client` relies on grpc
   grpcio's support.
 - Python can run a signal handler at the first instruction of `__enter__` or `__exit__`, before any `try`. A lock or
   lease whose block is interrupted exactly there is renewed until the program drops it and its handle.
-- Python 3.14 can also run one just after `with` has acquired a lock, which then stays held, even in grpcio. 3.11 and
-  3.15 cannot.
 """
 
 import functools

@@ -286,10 +286,7 @@ class Transport:
         responses = _Responses(start, lambda: self._inherited)
         try:
             spawn(_THREAD, run)
-            # Python 3.13 skips `finally` if a signal handler raises an exception at the end of a loop with a condition.
-            while True:
-                if (response := responses.take(deadline)) is None:
-                    return
+            while (response := responses.take(deadline)) is not None:
                 yield parse(rpc, response)
         finally:
             # Wake the thread before entering any Python function, where a signal handler could raise an exception.

@@ -39,7 +39,7 @@ Examples:
 
 
 def versions() -> str:
-    """Return the versions of raftkv, of the etcd API and of Python, and a warning for each slow library."""
+    """Return the versions of raftkv, of the etcd API and of Python."""
     lines = [f"raftkv {VERSION}", f"etcd Version: {ETCD_API_VERSION}"]
     # When run as `etcd`, print etcd's line first: some installers read the version from the first line.
     if os.path.basename(sys.argv[0]) == "etcd":

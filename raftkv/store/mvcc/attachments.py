@@ -14,8 +14,7 @@ class AttachedKeys:
     keys: dict[bytes, None] | tuple[bytes, ...] = ()
     """Attached keys. Most leases have at most one, and a tuple takes a fifth of the memory of a dict.
 
-    More are in a dict, because the garbage collector does not traverse a dict of bytes, but does traverse a set: with
-    100,000 leases that takes longer than a heartbeat interval. Python 3.14 and later traverse both.
+    More are in a dict, which is smaller than a set.
     """
     lowest: bytes = b""
     highest: bytes = b""

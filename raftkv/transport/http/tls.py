@@ -139,8 +139,7 @@ class Tls(_Shared):
         Raises:
             ValueError: a file is missing or not PEM, or the key does not match the certificate.
         """
-        # Avoid create_default_context: since Python 3.13, it rejects certificates that etcd and older versions of
-        # Python accept.
+        # Avoid create_default_context: it rejects certificates that etcd accepts.
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.set_alpn_protocols(["h2", "http/1.1"])
         # Disable session tickets, because a resumed session would bypass the checks of the certificate.

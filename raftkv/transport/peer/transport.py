@@ -556,7 +556,6 @@ class _Stream:
     async def _pause(self, seconds: float) -> None:
         """Wait before the next attempt, but only until the peer calls."""
         with contextlib.suppress(TimeoutError):
-            # Python 3.11's `wait_for` would swallow a cancellation that coincides with the peer's call.
             await within(seconds, self._called.wait())
 
     def reset(self) -> None:

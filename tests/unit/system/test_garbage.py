@@ -44,17 +44,6 @@ print(gc.get_freeze_count() - before)
 
 
 @pytest.mark.slow
-def test_a_skipped_collection_freezes_nothing() -> None:
-    """Python 3.14.2 reports every second collection like this."""
-    program = """
-before, unvisited = gc.get_freeze_count(), [[] for _ in range(5000)]
-gc.callbacks[-1]("stop", {"generation": 1, "collected": 0, "uncollectable": 0})
-print(gc.get_freeze_count() - before)
-"""
-    assert printed_by(program) <= 0
-
-
-@pytest.mark.slow
 def test_objects_that_replace_frozen_ones_are_collected_in_time() -> None:
     program = """
 import asyncio

@@ -4,7 +4,6 @@ Guarantees: lease-expiry.
 """
 
 import gc
-import sys
 
 import pytest
 
@@ -31,8 +30,8 @@ def test_the_garbage_collector_tracks_no_keys_or_versions() -> None:
     assert len(gc.get_objects()) - before < KEYS / 10
 
 
-def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
-    """Python 3.14 and later track every dict, and so also the one with the keys of a lease."""
+def test_the_garbage_collector_tracks_two_objects_per_lease() -> None:
+    """The second is the dict of its keys."""
     store = Store(Backend())
     leases = LeaseStore(store)
     gc.collect()
@@ -42,7 +41,7 @@ def test_the_garbage_collector_tracks_one_object_per_lease() -> None:
         for number in range(10):
             store.leases.attach(lease_id, b"%d/%d" % (lease_id, number))
     gc.collect()
-    assert len(gc.get_objects()) - before < (1100 if sys.version_info < (3, 14) else 2100)
+    assert len(gc.get_objects()) - before < 2100
     assert len(leases.keys_of(7)) == 10
 
 
