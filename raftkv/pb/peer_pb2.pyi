@@ -150,12 +150,10 @@ class SnapshotPart(_message.Message):
     def __init__(self, message: _Optional[_Union[Message, _Mapping]] = ..., size: _Optional[int] = ..., data: _Optional[bytes] = ..., hash: _Optional[bytes] = ..., index_bytes: _Optional[int] = ..., transfer_id: _Optional[int] = ..., offset: _Optional[int] = ..., frame: _Optional[bytes] = ...) -> None: ...
 
 class SnapshotProgress(_message.Message):
-    __slots__ = ("offset", "accepts_frames")
+    __slots__ = ("offset",)
     OFFSET_FIELD_NUMBER: _ClassVar[int]
-    ACCEPTS_FRAMES_FIELD_NUMBER: _ClassVar[int]
     offset: int
-    accepts_frames: bool
-    def __init__(self, offset: _Optional[int] = ..., accepts_frames: _Optional[bool] = ...) -> None: ...
+    def __init__(self, offset: _Optional[int] = ...) -> None: ...
 
 class DescribeRequest(_message.Message):
     __slots__ = ("caller", "leading", "listed", "superseded")

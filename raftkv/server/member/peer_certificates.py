@@ -6,7 +6,7 @@ member asks the others at their peer URLs, where TLS verifies the host, which ce
 
 Two cases need more, because no member may be cut off:
 
-- A member cannot tell: it runs an older release, or a proxy replaces certificates. Then every caller is admitted.
+- A member cannot tell, because a proxy replaces certificates. Then every caller is admitted.
 - No majority of the newest known voters answers, so the members may have moved or changed. Then a caller may also
   answer for itself, at an https URL that it has announced.
 
@@ -288,31 +288,20 @@ class CertificateCheck:
         """Add the certificates of the member at a URL to `found`. Return its answer; an empty one if there is none."""
         try:
             answer = await peers.call_at(url, rpcs.VOUCH, peer_pb2.VouchRequest(), timeout=ASK_SECONDS)
-        except (NoAnswer, errors.NotLeader) as error:
-            status = error.status if isinstance(error, NoAnswer) else None
-            if status is not None and status.code is Code.UNIMPLEMENTED and await self._is_member_at(peers, url):
-                self._doubt(url, "runs an older release, which cannot name its certificate: upgrade it")
+        except NoAnswer, errors.NotLeader:
             return peer_pb2.Voucher()
         found.update(answer.certificates)
         if answer.caller and answer.caller not in self._known.own():
-            self._doubt(url, "is behind a proxy that replaces certificates: let the proxy pass TLS through")
+            self._doubt(url)
         else:
             self._known.unsure.discard(url)
         self._tell()
         return answer
 
-    async def _is_member_at(self, peers: PeerClient, url: str) -> bool:
-        """Return whether a URL is a peer port of this cluster. A client port does not know `Peer.Vouch` either."""
-        try:
-            answer = await peers.call_at(url, rpcs.DESCRIBE, peer_pb2.DescribeRequest(), timeout=ASK_SECONDS)
-        except NoAnswer, errors.NotLeader:
-            return False
-        # A member that starts for the first time has no IDs yet.
-        return answer.identity.cluster_id in (0, self._authenticator.cluster_id)
-
-    def _doubt(self, url: str, problem: str) -> None:
+    def _doubt(self, url: str) -> None:
         if url not in self._known.unsure:
             text = "the peer port trusts the CA of the clients, and every user with a certificate can act as a member, "
-            logger.warning(text + "because the member at %r %s, or %s", url, problem, REMEDY)
+            text += "because the member at %r is behind a proxy that replaces certificates: "
+            logger.warning(text + "let the proxy pass TLS through, or %s", url, REMEDY)
             self._known.unsure.add(url)
             self._tell()

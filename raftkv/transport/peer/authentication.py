@@ -31,7 +31,7 @@ logger = logging.getLogger(__name__)
 
 CLUSTER_ID = "x-raftkv-cluster-id"
 CLUSTER_VERSION = "x-raftkv-cluster-version"
-"""Highest cluster version that the caller supports. Every release requires it of its callers."""
+"""Highest cluster version that the caller supports. 1.0.0rc2 refuses a caller without it."""
 HISTORY = "x-raftkv-history"
 TOOK_PART = "x-raftkv-took-part"
 """Present if the caller knows that the recipient has learned the ID of their restored history."""
@@ -44,8 +44,6 @@ STRANGER_SECONDS = 5.0
 """Time for which a stranger is reported after its last refusal. A running one tries again within 2 s."""
 MAX_STRANGERS = 16
 OTHER_CLUSTER_REMEDY = "check --initial-cluster and --initial-cluster-token of both"
-NO_VERSION = "raftkv: the caller names no cluster version: run a release of raftkv on all members"
-"""Response to a caller that may apply the log differently."""
 REMOVED = "raftkv: the member has been permanently removed from the cluster"
 """Response to a member that has been removed, from which it learns of its removal."""
 ALONE = "raftkv: this member has no other member, and serves only its clients: add the caller (`raftctl member add`)"
@@ -255,14 +253,11 @@ class PeerAuthenticator:
 
         Raises:
             ClusterIDMismatch: the caller belongs to another cluster.
-            StatusError: FAILED_PRECONDITION if it names no cluster version, belongs to another history, addresses
-                another member, or has the ID of this one although `or_itself` is not set.
+            StatusError: FAILED_PRECONDITION if it belongs to another history, addresses another member, or has the ID
+                of this one although `or_itself` is not set.
         """
         cluster, sender, to = (_hexadecimal(context.metadata.get(name)) for name in (CLUSTER_ID, FROM, TO))
         if cluster == self.cluster_id and sender:
-            if CLUSTER_VERSION not in context.metadata:
-                self._refusals.log(logger, "refused member %x: %s", sender, NO_VERSION, remote=context.peer)
-                raise StatusError(Code.FAILED_PRECONDITION, NO_VERSION)
             self.check_history(claimed_history(context), sender, context.peer)
             self._check_not_restored_again(sender, context)
             if to == self.member_id and (or_itself or sender != self.member_id):

@@ -380,7 +380,7 @@ class SnapshotService:
         try:
             await transfer.settle()
             while not transfer.complete:
-                yield peer_pb2.SnapshotProgress(offset=transfer.received_bytes, accepts_frames=True).SerializeToString()
+                yield peer_pb2.SnapshotProgress(offset=transfer.received_bytes).SerializeToString()
                 await transfer.take(await _next_part(stream))
         finally:
             transfer.count_calls(-1)

@@ -455,16 +455,7 @@ class Caller:
         response = await anext(self.responses, None)
         if response is None:
             return None
-        self.progress = peer_pb2.SnapshotProgress.FromString(response)
-        return self.progress.offset
-
-
-async def test_a_receiver_asks_the_last_release_to_compress() -> None:
-    service, _ = recording_service()
-    caller = Caller(service)
-    await caller.open()
-    assert caller.progress.accepts_frames
-    service.abandon()
+        return peer_pb2.SnapshotProgress.FromString(response).offset
 
 
 def hash_of(data: bytes) -> bytes:

@@ -16,7 +16,7 @@ from raftkv.protocol.status import Code, StatusError
 from raftkv.raft import AppendEntries, HeartbeatResponse, Message, Propose
 from raftkv.transport.peer import PeerTransport, lanes, rpcs, transport
 from raftkv.transport.peer.addresses import AddressBook, Announcement
-from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, TO
+from raftkv.transport.peer.authentication import CLUSTER_ID, TO
 from tests.support.builders.raft_messages import vote_request
 from tests.unit.transport.peer.hosts import CLUSTER, Host, append, connect, heartbeat, hosts
 
@@ -284,14 +284,6 @@ async def test_a_caller_without_valid_metadata_is_refused(metadata: tuple[tuple[
         call = channel.stream_unary(rpcs.MESSAGES.path)(metadata=metadata)
         assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
         assert await call.details() == "etcdserver: cluster ID mismatch"
-
-
-async def test_a_caller_that_names_no_cluster_version_is_refused() -> None:
-    async with hosts(1, 2) as (_, b), grpc.aio.insecure_channel(f"127.0.0.1:{b.port}") as channel:
-        metadata = ((CLUSTER_ID, f"{CLUSTER:x}"), (FROM, "1"), (TO, "2"))
-        call = channel.stream_unary(rpcs.MESSAGES.path)(timeout=60, metadata=metadata)
-        assert await call.code() is grpc.StatusCode.FAILED_PRECONDITION
-        assert "names no cluster version" in await call.details()
 
 
 async def test_messages_with_a_forged_sender_are_dropped() -> None:
