@@ -17,6 +17,7 @@ import signal
 import sys
 import textwrap
 import time
+import warnings
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Coroutine, Generator
 from dataclasses import asdict
@@ -33,9 +34,6 @@ from raftkv.simulation.timeline import timeline
 from raftkv.simulation.trace import Trace
 from raftkv.system import processes
 from raftkv.system.progress_bars import progress_bars
-
-MAX_RUNS, MAX_RUN_SECONDS = 32, 640.0
-"""Runs and simulated seconds after which a worker process is replaced. By then it has about 200 MB of garbage."""
 
 MAX_BEYOND_REPAIR = 0.03
 """Default limit on the share of runs that end beyond repair. They check no liveness, so they could hide a deadlock."""
@@ -268,22 +266,28 @@ def _hexadecimal(digest: int) -> str:
 
 def _results(options: DrawOptions, seeds: range, jobs: int) -> Generator[Result]:
     """Yield the results in the order of the seeds, so that those so far are always consecutive."""
-    # Workers inherit the imported modules, and end before their garbage is worth collecting.
+    # Workers inherit the imported modules, and their collections need not visit them.
     gc.collect()
     gc.freeze()
-    runs = max(1, min(MAX_RUNS, int(MAX_RUN_SECONDS // options(seeds.start).seconds)))
     # Restore the default action of SIGTERM in workers. With the inherited handler, a worker that is still starting
     # would ignore the signal, and the pool would wait for it forever.
     processes.register_at_fork(after_in_child=_die_on_sigterm)
-    with multiprocessing.get_context("fork").Pool(jobs, _start_worker, maxtasksperchild=runs) as pool:
-        yield from pool.imap(run, map(options, seeds))
+    with multiprocessing.get_context("fork").Pool(jobs, _start_worker) as pool:
+        yield from pool.imap(_run_and_collect, map(options, seeds))
         # Workers exit by themselves, instead of being terminated by the pool.
         pool.close()
         pool.join()
 
 
+def _run_and_collect(options: Options) -> Result:
+    """Run one seed, and free its garbage, so that a worker needs only the memory of its largest run."""
+    result = run(options)
+    gc.collect()
+    return result
+
+
 def _start_worker() -> None:
-    gc.disable()
+    _ignore_killed_tasks()
     # Ctrl-C reaches the whole process group. Only the parent handles it, and terminates the workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
@@ -308,12 +312,12 @@ def _ignore_killed_tasks() -> None:
     """Print nothing when the tasks of killed processes are freed. They fail, because they have no event loop."""
 
     def report(failure: sys.UnraisableHookArgs) -> None:
-        # Since Python 3.14, only the message names the object.
         named = re.search("<(coroutine|async_generator) object ", failure.err_msg or "")
         if not (named or isinstance(failure.object, Coroutine | AsyncGenerator)):
             sys.__unraisablehook__(failure)
 
     logging.getLogger("raftkv").addHandler(logging.NullHandler())
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited", RuntimeWarning)
     sys.unraisablehook = report
 
 

@@ -514,7 +514,7 @@ def _describe(error: BaseException) -> tuple[str, str]:
 
 
 def run(options: Options, plan: list[Fault] | None = None) -> Result:
-    """Run once, without logs and without garbage collection: the garbage is freed with the process."""
+    """Run once, without logs and without garbage collection, which would run the `finally` blocks of killed tasks."""
     logging.disable(logging.CRITICAL)
     enabled = gc.isenabled()
     gc.disable()

@@ -249,3 +249,24 @@ def test_a_plan_shrinks_to_the_faults_that_matter() -> None:
 
 def test_a_plan_that_fails_without_faults_shrinks_to_nothing() -> None:
     assert fewest([Fault(at=1.0, kind="crash", seconds=1.0, number=0)], lambda left: True) == []
+
+
+WORKER_OBJECTS = """
+import gc
+from raftkv.simulation import command
+from raftkv.simulation.options import draw
+from raftkv.simulation.run import Simulation
+gc.disable()
+run = command.run
+def counting(options):
+    print(sum(type(one) is Simulation for one in gc.get_objects()), flush=True)
+    return run(options)
+command.run = counting
+list(command._results(lambda seed: draw(seed, seconds=1), range(1, 4), 1))
+"""
+
+
+@pytest.mark.slow
+def test_a_worker_frees_each_run_before_the_next():
+    done = python(WORKER_OBJECTS)
+    assert (done.stdout.split(), done.stderr) == (["0", "0", "0"], "")
