@@ -18,11 +18,21 @@ import atexit
 import gc
 import os
 
+_LAZY_PACKAGES = {"click", "google", "grpc", "raftctl", "raftkv", *sys.stdlib_module_names}
+"""The packages whose imports may all be deferred. Others may rely on the side effects of theirs."""
+
+
+def _may_be_lazy(importer: str, *_: object) -> bool:
+    # A module of protobuf messages needs the descriptors that its imports register.
+    return importer.partition(".")[0] in _LAZY_PACKAGES and not importer.endswith("_pb2")
+
 
 def main() -> None:
     """Run raftctl and exit, without the work that would add a third to the time of a short command."""
     # Imports create many objects and hardly any garbage. The collector is enabled again when the command is loaded.
     gc.disable()
+    sys.set_lazy_imports_filter(_may_be_lazy)
+    sys.set_lazy_imports("all")
     import raftctl.main
 
     # Skip the destruction of all modules. Exit handlers run in reverse order, so this follows those of the command.

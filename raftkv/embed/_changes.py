@@ -3,8 +3,8 @@
 import os
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
-from decimal import Decimal
 from urllib.parse import urlsplit
+lazy from decimal import Decimal
 
 from raftkv.embed._settings import peer_urls
 from raftkv.server.config.flags import FLAGS

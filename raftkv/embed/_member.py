@@ -1,6 +1,5 @@
 """The context manager that attaches to an embedded member, and gives a client of it."""
 
-import asyncio
 import contextlib
 import dataclasses
 import math
@@ -9,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 from urllib.parse import quote
+lazy import asyncio
 
 from raftkv.embed._attachment import Attachment, EmbedError
 from raftkv.embed._log import logger

@@ -29,7 +29,8 @@ from pathlib import Path
 from raftkv.supervision.notifications import Subscribers
 from raftkv.supervision.rollout import Rollout, last_words
 from raftkv.supervision.run_directory import Launch, RunDirectory, is_lost, open_file
-from raftkv.system import files, logs, processes, quoting, signals
+from raftkv.system import files, processes, quoting, signals
+lazy from raftkv.system import logs
 
 logger = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ Without /proc, the link is in `~/.raftkv-links` if other users cannot change the
 
 import contextlib
 import errno
-import hashlib
 import os
 import stat
 import sys
 from pathlib import Path
+lazy import hashlib
 
 from raftkv.system import processes
 
