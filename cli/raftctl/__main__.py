@@ -22,9 +22,9 @@ _LAZY_PACKAGES = {"click", "google", "grpc", "raftctl", "raftkv", *sys.stdlib_mo
 """The packages whose imports may all be deferred. Others may rely on the side effects of theirs."""
 
 
-def _may_be_lazy(importer: str, *_: object) -> bool:
+def _may_be_lazy(importer: str | None, *_: object) -> bool:
     # A module of protobuf messages needs the descriptors that its imports register.
-    return importer.partition(".")[0] in _LAZY_PACKAGES and not importer.endswith("_pb2")
+    return importer is not None and importer.partition(".")[0] in _LAZY_PACKAGES and not importer.endswith("_pb2")
 
 
 def main() -> None:

@@ -11,7 +11,7 @@ from tests.support.programs.servers import serve
 
 LIST_MODULES = """
 import sys
-from raftctl.main import main
+from raftctl.__main__ import main
 try:
     main()
 finally:
@@ -28,13 +28,13 @@ sys.setprofile(record)
 main()
 """
 NEEDED = {
-    "raftctl": "commands failure flags golang main printers reading session signals",
+    "raftctl": "__main__ commands flags golang main printers reading session signals",
     "raftctl.commands": "kv",
     "raftctl.printers": "formats simple",
     "raftctl.reading": "ranges",
-    "raftkv": "client errors pb protocol system",
-    "raftkv.client": "_core _process _sync errors internal rpcs",
-    "raftkv.client._core": "causes channels endpoints failover settings tls",
+    "raftkv": "client pb protocol system",
+    "raftkv.client": "_core _process _sync internal rpcs",
+    "raftkv.client._core": "channels endpoints failover settings tls",
     "raftkv.client._sync": "connections login runtime transport",
     "raftkv.pb": "auth_pb2 descriptors kv_pb2 rpc_pb2",
 }

@@ -11,7 +11,6 @@ from tests.support.programs.processes import Cluster
 
 MAX_OWN_MODULES = 405
 LIBRARIES = {
-    "backports",
     "bcrypt",
     "fastcrc",
     "google",
