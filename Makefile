@@ -25,6 +25,7 @@ TESTS.slow := tests/simulation tests/unit
 REAL := tests/interop tests/packaging tests/integration
 TESTS.real := $(REAL) $(if $(COMPILED),tests/unit/transport/grpc)
 TESTS.browser := tests/packaging/ui
+TESTS.plain = $(shell grep -rl --include='test_*.py' mark.plain_python tests)
 TESTS.all := tests raftkv cli/raftctl
 TESTS.soak := tests
 TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watch store/auth client) \
@@ -37,6 +38,7 @@ OPTIONS.slow := -n 2 -m 'slow and not soak'
 OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER) --ignore=$(TESTS.browser)
 # A lab and its tab need most of a core all the time. With less, the page falls behind and accepts no click.
 OPTIONS.browser := -n 2
+OPTIONS.plain := -n 3 -m 'plain_python and not soak'
 OPTIONS.all := -n 4
 OPTIONS.soak := -n 0 -q -s -m soak
 OPTIONS.portable := -n 2
@@ -57,8 +59,8 @@ lab: $(RUNS) ## watch and break a cluster in the browser (ARGS='--members 5')
 	@exec $(BIN)/raftkv lab $(ARGS)
 
 # The tests of a file run in order on one worker. Paths in ARGS replace the folders of the suite.
-test: $(READY) ## run the fast tests, which need only Python (SUITE=slow|real|browser|all|soak|portable, ARGS=PATH)
-	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, real, browser, all, soak or portable))
+test: $(READY) ## run the fast tests, which need only Python (SUITE=slow|real|browser|plain|all|soak|portable, ARGS=PATH)
+	$(if $(TESTS.$(SUITE)),,$(error unknown SUITE '$(SUITE)': use fast, slow, real, browser, plain, all, soak or portable))
 	@$(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder -o testpaths='$(TESTS.$(SUITE))' \
 		--junit-xml=build/junit/$(SUITE)$(if $(COMPILED),-compiled).xml $(OPTIONS.$(SUITE)) $(ARGS)
 
@@ -134,10 +136,12 @@ clean: ## delete the virtual environment and all build results
 
 # The remaining rules install and build what the targets above need.
 
+NEW_ENOUGH := import sys; sys.exit(sys.version_info < (3, 15))
+
 # Use $(PYTHON) if set, otherwise the first of these that runs: a pyenv shim may exist without working.
 $(VENV)/bin/python:
 	@for python in $(or $(PYTHON),python3.15 python3); do \
-		$$python -c 'import ensurepip, sys, venv; sys.exit(sys.version_info < (3, 15))' 2>/dev/null && break; python=; \
+		$$python -c 'import ensurepip, venv; $(NEW_ENOUGH)' 2>/dev/null && break; python=; \
 	done; \
 	test -n "$$python" || { echo "raftkv needs Python 3.15 with venv, and $(or $(PYTHON:%=% is not),none was found): get it with" \
 		"'uv python install 3.15' or from python.org, or run make PYTHON=/path/to/python3.15" >&2; exit 1; }; \
@@ -145,6 +149,7 @@ $(VENV)/bin/python:
 
 # The packages that raftkv needs at run time. This takes a few seconds.
 $(RUNS): requirements/run.lock pyproject.toml | $(VENV)/bin/python
+	@$(BIN)/python -c '$(NEW_ENOUGH)' || { echo "$(VENV) has a Python older than 3.15: delete it, and run make again" >&2; exit 1; }
 	@echo "installing into $(VENV) …"
 	@$(PIP) --require-hashes -r requirements/run.lock
 	@$(PIP) --no-deps --no-build-isolation -e .
