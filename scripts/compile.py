@@ -275,7 +275,7 @@ def build(library: Extension, shims: Sequence[Extension], target: Path) -> None:
                 options = {"include_dirs": library.include_dirs, "extra_postargs": flags}
                 return str(self.compiler.compile([source], self.build_temp, **options)[0])
 
-            with ThreadPoolExecutor(min(os.cpu_count() or 1, 8)) as pool:
+            with ThreadPoolExecutor(min(os.process_cpu_count() or 1, 8)) as pool:
                 extension.extra_objects += pool.map(compile_unit, extension.sources)
             extension.sources = []
             super().build_extension(extension)

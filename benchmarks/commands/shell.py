@@ -11,6 +11,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Sequence
+from itertools import batched
 from pathlib import Path
 from statistics import median
 from typing import NamedTuple
@@ -132,8 +133,8 @@ def _compare(etcd: engines.Engine, raftkv: engines.Engine, output: Path, options
 
 def _fill(engine: engines.Engine, stored: Sequence[tuple[bytes, bytes]]) -> None:
     with Client(engine.members[0].endpoint, timeout=60) as client:
-        for start in range(0, len(stored), TXN_PUTS):
-            client.txn(then=[Put(key, value) for key, value in stored[start : start + TXN_PUTS]])
+        for batch in batched(stored, TXN_PUTS):
+            client.txn(then=[Put(key, value) for key, value in batch])
 
 
 def _seconds(cost: Cost, options: argparse.Namespace) -> float:

@@ -1,7 +1,7 @@
 """The keys and values that scenarios store before they measure."""
 
 from collections.abc import Iterable
-from itertools import islice
+from itertools import batched
 
 from benchmarks.clients.grpc_channel import Channel
 from benchmarks.generators.reads_and_puts import PREFIX, key_of
@@ -51,7 +51,7 @@ def store_mixed(channel: Channel, first: int, last: int) -> None:
 def put_in_transactions(channel: Channel, puts: Iterable[pb.PutRequest]) -> None:
     """Send puts in transactions of `PUTS_PER_TXN`."""
     operations = (pb.RequestOp(request_put=put) for put in puts)
-    while batch := list(islice(operations, PUTS_PER_TXN)):
+    for batch in batched(operations, PUTS_PER_TXN):
         channel.call(TXN, pb.TxnRequest(success=batch).SerializeToString())
 
 

@@ -125,7 +125,7 @@ def _fault_help() -> str:
 @click.option(
     "--jobs",
     type=click.IntRange(1),
-    default=os.cpu_count() or 1,
+    default=os.process_cpu_count() or 1,
     show_default="one per core",
     metavar="N",
     help="Number of processes.",

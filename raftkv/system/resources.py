@@ -56,10 +56,7 @@ def address_space_limit() -> int | None:
 
 def usable_cores() -> int:
     """Return the number of cores on which this process may run."""
-    if sys.platform == "linux":
-        return len(os.sched_getaffinity(0))
-    else:
-        return os.cpu_count() or 1
+    return os.process_cpu_count() or 1
 
 
 def descriptors() -> list[int]:

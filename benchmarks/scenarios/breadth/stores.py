@@ -5,6 +5,7 @@ import itertools
 import random
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing
+from itertools import batched
 from pathlib import Path
 from typing import Any
 
@@ -154,8 +155,8 @@ class Store:
         else:
             # A transaction may change a key only once.
             once = len({put.key for put in puts})
-            for start in range(0, len(puts), once):
-                put_in_transactions(self.member.channel, puts[start : start + once])
+            for batch in batched(puts, once):
+                put_in_transactions(self.member.channel, batch)
         self.keys, self.events = {put.key: put.value for put in puts}, len(puts)
         check_count(self.member.channel, self.prefix, len(self.keys))
         settle(self.engine, quiet_seconds=0.15)

@@ -6,6 +6,7 @@ import re
 import time
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Collection, Sequence
+from itertools import batched
 
 from raftkv import errors
 from raftkv.admin.browse.tree import read_pages
@@ -106,8 +107,7 @@ class Leases:
     async def _read(self, reads: Sequence[RangeRequest]) -> list[tuple[bytes, KeyValue | None]]:
         """Return the `key` of each request with the first key that it finds; None also if the user may not read it."""
         found: list[tuple[bytes, KeyValue | None]] = []
-        for start in range(0, len(reads), TXN_READS):
-            part = reads[start : start + TXN_READS]
+        for part in batched(reads, TXN_READS):
             request = TxnRequest(success=[RequestOp(request_range=read) for read in part])
             try:
                 responses = (await self._client.call(rpcs.REPEATABLE_TXN, request)).responses

@@ -5,6 +5,7 @@ No wall clock is used: whether a cluster still writes to a timeline is found out
 
 import time
 from collections.abc import Callable, Collection
+from itertools import batched
 from typing import NamedTuple
 
 from raftkv.backup.archive.block_codec import checked_blocks
@@ -120,8 +121,7 @@ class Pruning:
         done, total = 0, sum(sum(one.sizes.values()) for one in plan.deleted)
         for timeline in plan.deleted:
             for names in _deletion_order(timeline):
-                for start in range(0, len(names), BATCH_OBJECTS):
-                    batch = names[start : start + BATCH_OBJECTS]
+                for batch in batched(names, BATCH_OBJECTS):
                     self._bucket.delete(batch)
                     done += sum(timeline.sizes[name] for name in batch)
                     self._progress("deleting", done, total)

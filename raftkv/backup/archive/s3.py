@@ -5,6 +5,7 @@ import contextlib
 import hashlib
 from collections.abc import Iterator, Sequence
 from datetime import timedelta
+from itertools import batched
 from typing import TYPE_CHECKING, Literal
 
 lazy from obstore.exceptions import InvalidPathError
@@ -174,9 +175,9 @@ class S3Bucket:
 
     def delete(self, names: Sequence[str]) -> None:
         # obstore would send the batches at once, but callers order the names so that an interruption does no harm.
-        for start in range(0, len(names), _BATCH):
+        for batch in batched(names, _BATCH):
             with self._request("delete objects from"):
-                self._delete([*names[start : start + _BATCH]])
+                self._delete(list(batch))
 
     def _delete(self, names: Sequence[str]) -> None:
         store, lasting = self._single_deleter, True
