@@ -10,8 +10,8 @@
 
 A test of `make test` that takes 90 s counts as hung. pytest prints the stacks of its worker and stops, and its summary
 names the test: `worker 'gw0' crashed while running …`. In the other suites, a test fails after 15 minutes, or after the
-time in its marker `timeout`. CI runs `real` and `browser` on the compiled wheel, and the fast tests compiled on
-Python 3.11 and plain on 3.15.
+time in its marker `timeout`. CI runs the fast tests as plain Python, and the other suites on the compiled wheel,
+except for the tests that are marked `plain_python`.
 
 CI must end within 90 minutes even on two slow cores. So slow variants, such as `AsyncClient` and the console on etcd,
 and most backup faults on S3, are soak tests. So are the slowest tests of the lab, the chart, the benchmarks and
