@@ -16,7 +16,7 @@ In the examples, `client` is a client of an empty store, and the comment after a
 #   _process   forks, signals and greenlets
 #   _results   the types that reads and watches return
 
-lazy from raftkv.client import codecs, errors, rpcs
+lazy from raftkv.client import codecs, errors, rpcs  # noqa: F401
 lazy from raftkv.client._async.admin import AsyncAdmin
 lazy from raftkv.client._async.auth import AsyncAuth
 lazy from raftkv.client._async.client import AsyncClient
@@ -131,6 +131,4 @@ __all__ = [
     "Watch",
     "WatchCompacted",
     "codecs",
-    "errors",
-    "rpcs",
 ]

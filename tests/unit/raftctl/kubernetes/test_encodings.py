@@ -73,9 +73,9 @@ def test_cbor_is_encoded_as_by_the_api_server() -> None:
 def test_a_missing_library_is_named_and_affects_no_other_encoding(monkeypatch: pytest.MonkeyPatch) -> None:
     uninstall(monkeypatch, "cbor2", cbor)
     shown = decode(VALUES["compressed JSON"])
-    with pytest.raises(NotAnObject, match="pip install 'cbor2"):
+    with pytest.raises(NotAnObject, match="pip install cbor2"):
         decode(VALUES["CBOR"])
-    with pytest.raises(NotAnObject, match="pip install 'cbor2"):
+    with pytest.raises(NotAnObject, match="pip install cbor2"):
         encode(shown, VALUES["CBOR"])
 
 
