@@ -146,7 +146,9 @@ def test_a_long_history_needs_few_reads_and_omits_nothing(keys: Keys, monkeypatc
         found = [
             (one["kv"]["mod_revision"], "type" in one, one.get("prev_kv", {}).get("mod_revision")) for one in events
         ]
-        assert found == asyncio.run(singly())
+        # raftctl runs in this process, and starts a loop of its own.
+        with asyncio.Runner() as runner:
+            assert found == runner.run(singly())
         assert compacted or [revision for revision, _, _ in found] == revisions[::-1]
 
 
