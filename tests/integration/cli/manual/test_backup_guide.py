@@ -26,7 +26,7 @@ from raftkv.client import Client
 from raftkv.testing import until
 from tests.support.builders.lost_cluster import shorten_silences
 from tests.support.paths import ROOT
-from tests.support.programs import zygote
+from tests.support.programs import stand_in, zygote
 from tests.support.programs.etcd_build import CACHE
 from tests.support.programs.etcd_programs import find, required
 from tests.support.programs.processes import CALL_SECONDS, free_ports
@@ -128,13 +128,13 @@ class Reader:
                     self._compare(printed, output.rstrip("\n").replace(self.replacements["/mnt/backup"], "/mnt/backup"))
 
     def _variables(self, **more: str) -> dict[str, str]:
-        path = os.pathsep.join((os.path.dirname(find("etcd")), os.environ["PATH"]))
+        path = stand_in.search_path(os.path.dirname(find("etcd")), os.environ["PATH"])
         settings = {"ETCDCTL_ENDPOINTS": self._endpoint, "ETCDCTL_COMMAND_TIMEOUT": "60s"}
         return environment(PATH=path, **settings, **self._exported, **more)
 
     def run(self, command: str) -> str:
         done = subprocess.run(
-            ["sh", "-c", f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n{command}'],
+            ["sh", "-c", command],
             cwd=self.directory,
             env=self._variables(),
             stdout=subprocess.PIPE,

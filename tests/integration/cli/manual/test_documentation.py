@@ -13,11 +13,13 @@ from pathlib import Path
 import pytest
 
 from tests.integration.cli.output import normal
+from tests.integration.cli.terminals import on_terminal
 from tests.support.paths import ROOT
+from tests.support.programs import stand_in
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, environment, run
 from tests.support.programs.servers import serve
-from tests.support.programs.zygote import raftctl
-from tests.support.terminal import ERASE_LINE, run_on_terminal
+from tests.support.terminal import ERASE_LINE
 
 BLOCK = re.compile(r"^```console\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 README = (ROOT / "README.md").read_text()
@@ -91,7 +93,7 @@ def live(tmp_path: Path) -> Iterator[str]:
 )
 def test_examples_with_output(live: str, tmp_path: Path, page: str, minimum: int) -> None:
     assert len(examples(page)) >= minimum
-    start = f'raftctl() {{ "{sys.executable}" -m raftctl "$@"; }}\n'
+    start = f'raftctl() {{ "{stand_in.raftctl()}" "$@"; }}\n'
     for command, printed in examples(page):
         done = subprocess.run(
             ["sh", "-c", start + command],
@@ -111,7 +113,7 @@ def test_the_readme_imports_and_shows_the_registry_in_a_terminal(live: str) -> N
     assert [command.split()[1] for command, _ in examples("README.md")] == ["import", "get"]
     for command, printed in examples("README.md"):
         with contextlib.chdir(ROOT):
-            shown = run_on_terminal("--endpoints", live, *LONG_TIMEOUTS, *command.split()[1:], with_stdout=True)
+            shown = on_terminal("--endpoints", live, *LONG_TIMEOUTS, *command.split()[1:], with_stdout=True)
         # Progress bars end by erasing their lines.
         text = shown.terminal.rpartition(ERASE_LINE)[2].replace("\r\n", "\n")
         lines = (r"(?:.*\n)+?" if line.strip() == "…" else re.escape(f"{line}\n") for line in printed.splitlines())

@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.guides import Shell, commands
 from tests.support.paths import ROOT
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import environment
 
 (START, _), *STEPS = commands("kubernetes.md", "A drill")
@@ -22,7 +23,7 @@ from tests.support.programs.raftctl import environment
 def shell(tmp_path: Path) -> Iterator[Shell]:
     """Yield a shell in which the drill's member runs, with the sample."""
     (tmp_path / "examples").symlink_to(ROOT / "examples")
-    path = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    path = stand_in.search_path(os.path.dirname(sys.executable), os.environ["PATH"])
     with contextlib.closing(Shell(tmp_path, environment(PATH=path))) as shell:
         shell.run(START)
         yield shell

@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.guides import Shell, commands
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import environment
 
 pytestmark = pytest.mark.timeout(400)
@@ -16,7 +17,7 @@ pytestmark = pytest.mark.timeout(400)
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    path = os.pathsep.join((os.path.dirname(sys.executable), os.defpath))
+    path = stand_in.search_path(os.path.dirname(sys.executable), os.defpath)
     with contextlib.closing(Shell(tmp_path, environment(PATH=path, RAFTCTL_COMMAND_TIMEOUT="60s"))) as opened:
         yield opened
         opened.run("! grep Traceback *.log")

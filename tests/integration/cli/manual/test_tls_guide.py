@@ -20,6 +20,7 @@ import pytest
 from raftkv.client import Client, OutcomeUnknown, Unavailable
 from raftkv.testing import until
 from tests.support.guides import Shell, commands
+from tests.support.programs import stand_in
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import ETCDCTL, environment
 
@@ -76,7 +77,7 @@ def served_certificate(port: int, identity: Path, trust: Path) -> str | None:
 
 @pytest.mark.timeout(400)
 def test_from_nothing_to_new_cas_without_losing_a_write(tmp_path: Path) -> None:
-    path = os.pathsep.join((os.path.dirname(sys.executable), os.path.dirname(ETCDCTL), os.defpath))
+    path = stand_in.search_path(os.path.dirname(sys.executable), os.path.dirname(ETCDCTL), os.defpath)
     variables = environment(PATH=path, RAFTCTL_COMMAND_TIMEOUT="60s", ETCDCTL_COMMAND_TIMEOUT="60s")
     folders, first = tmp_path / "raftkv-cluster", tmp_path / "first"
     *steps, (stop, _) = commands("tls.md")

@@ -29,13 +29,14 @@ from raftkv.pb.rpc_pb2 import RangeRequest
 from raftkv.protocol.times import parse_time
 from raftkv.store.mvcc.gaps import SKIPPED_REVISIONS
 from raftkv.testing import until
+from tests.integration.cli.terminals import on_terminal
 from tests.support import secrets
 from tests.support.builders.etcd_files import range_of_file
 from tests.support.builders.restoring import restore_flags
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import Result, run
-from tests.support.programs.zygote import raftctl
-from tests.support.terminal import FULL_BAR, run_on_terminal
+from tests.support.terminal import FULL_BAR
 
 CONTENTS = {
     1: {},
@@ -355,7 +356,7 @@ def test_prune_deletes_what_its_dry_run_has_named(archive: Archive) -> None:
         f"Would delete timeline {old} .* of m0; 2 keys.*\nWould keep timeline {SUCCESSOR} .*\n", planned
     )
     assert {*archive.path.iterdir()} == before
-    status, shown, stdout = run_on_terminal("backup", "prune", archive.url, "-w", "json")
+    status, shown, stdout = on_terminal("backup", "prune", archive.url, "-w", "json")
     assert (status, json.loads(stdout)["deleted"]) == (
         0,
         [{"timeline": old, "objects": len(sizes), "size": sum(sizes)}],
@@ -581,7 +582,7 @@ def test_a_signal_leaves_no_file(archive: Archive, file: Path, command: str, sta
 
 
 def test_a_terminal_shows_the_progress_of_each_stage(archive: Archive, file: Path) -> None:
-    status, shown, stdout = run_on_terminal("backup", "export", archive.url, str(file))
+    status, shown, stdout = on_terminal("backup", "export", archive.url, str(file))
     assert (status, stdout.split()[:3]) == (0, ["Exported", "revision", "5"])
     for stage in ("reading the base backup", "replaying changes", "writing the snapshot"):
         assert re.search(f"{stage} +{FULL_BAR}", shown), shown

@@ -1,7 +1,7 @@
 """raftctl check: its results, and that it removes its keys."""
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -9,17 +9,12 @@ import pytest
 
 from raftctl.commands.check import LoadResult, verdicts_of
 from raftkv.client import Client
+from tests.integration.cli.keys import ALSO_ON_ETCD
 from tests.support.certificates import Authority
 from tests.support.programs.etcd_programs import missing
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import LONG_TIMEOUTS, etcdctl
-from tests.support.programs.servers import KINDS, serve, serve_tls
-from tests.support.programs.zygote import raftctl
-
-
-@pytest.fixture(scope="module", params=KINDS)
-def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
+from tests.support.programs.servers import serve, serve_tls
 
 
 def keys(endpoint: str) -> int:
@@ -39,6 +34,7 @@ def test_throughput_slowest_request_and_deviation_are_checked() -> None:
     assert spread[2] == (False, "Stddev too high: 0.149500s")
 
 
+@ALSO_ON_ETCD
 def test_perf_prints_its_results_and_removes_its_keys(live: str) -> None:
     command = ("--endpoints", live, "check", "perf", "--duration", "1s", "--auto-compact", "--auto-defrag")
     done = raftctl(*command)

@@ -20,9 +20,10 @@ from raftkv.system import signals
 from raftkv.testing import Cluster, MemberGroup, until
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
-from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
-from tests.support.programs.zygote import raftctl
+from tests.support.programs.in_process import raftctl
+from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, ForkedCluster, serve, serve_members
 from tests.support.remedies import advised, doctor, writing
+from tests.support.users import CHEAP
 
 # A busy machine must not cause elections, which would be a real problem.
 CALM = ("--heartbeat-interval", "100", "--election-timeout", "2000")
@@ -35,7 +36,7 @@ def problems(report: dict[str, Any]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with Cluster(flags=[*CALM, "--auto-rejoin"]) as cluster:
+    with ForkedCluster(flags=[*CALM, "--auto-rejoin"]) as cluster:
         yield cluster
 
 
@@ -136,7 +137,7 @@ def secured(kind: str, directory: Path) -> Iterator[tuple[MemberGroup, list[str]
     """Run a cluster with TLS and authentication, and yield it with the flags of a client that has not logged in."""
     authority = Authority(directory / "pki")
     tls, (certificate, key) = authority.client_tls("nobody"), authority.issue("server")
-    flags = [*CALM, "--client-cert-auth", "--peer-client-cert-auth", "--peer-cert-allowed-cn=server"]
+    flags = [*CALM, *CHEAP, "--client-cert-auth", "--peer-client-cert-auth", "--peer-cert-allowed-cn=server"]
     for side in ("--", "--peer-"):
         flags += [f"{side}cert-file={certificate}", f"{side}key-file={key}", f"{side}trusted-ca-file={authority.file}"]
     with serve_members(kind, directory, 3, *flags, tls=tls, peer_tls=True) as group, group.client() as client:

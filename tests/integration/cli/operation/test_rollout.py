@@ -5,9 +5,9 @@ Guarantees: safe-rollouts.
 
 from pathlib import Path
 
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import cluster
 from tests.support.programs.raftctl import Result
-from tests.support.programs.zygote import raftctl
 
 
 def check(*arguments: str) -> Result:

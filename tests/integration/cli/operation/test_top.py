@@ -20,11 +20,12 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.testing import until
 from tests.support.incident import KINDS, LEAKED_WATCHERS, Host, Incident, measure_of
 from tests.support.paths import ROOT
+from tests.support.programs import stand_in
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import STABLE_LEADER, START_SECONDS, Cluster, cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 from tests.support.programs.servers import ETCD, serve
-from tests.support.programs.zygote import raftctl
 from tests.support.remedies import doctor
 from tests.support.terminal import CURSOR_UP, TERMINAL
 from tests.support.users import CHEAP, PASSWORD, set_up
@@ -204,7 +205,7 @@ def test_a_terminal_is_refreshed_until_ctrl_c(tmp_path: Path) -> None:
         return text in shown
 
     with cluster(tmp_path, 1) as members, members.client() as client, open(ours), open(theirs):
-        command = [sys.executable, "-m", "raftctl", "top", "--endpoints", members.endpoints]
+        command = [stand_in.raftctl(), "top", "--endpoints", members.endpoints]
         variables = environment(**TERMINAL, LINES="24", RAFTCTL_COMMAND_TIMEOUT="60s")
         with subprocess.Popen(command, stdout=theirs, stderr=subprocess.PIPE, env=variables) as process:
             try:

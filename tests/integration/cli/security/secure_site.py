@@ -24,9 +24,10 @@ from raftkv.client import Client
 from raftkv.supervision.program import member_environment
 from raftkv.testing import until
 from raftkv.transport.http.certificates import in_days
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, Process, consecutive_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result
-from tests.support.programs.zygote import Forked, raftctl
+from tests.support.programs.zygote import Forked
 
 KEY, VALUE = "/shop/a", b"acknowledged"
 

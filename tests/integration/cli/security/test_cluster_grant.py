@@ -9,9 +9,9 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, rpcs
 from tests.support.folders import manage, sole_member
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.raftctl import LONG_TIMEOUTS
-from tests.support.programs.zygote import raftctl
 
 
 def test_credentials_are_restricted_or_not_issued(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from raftkv.client import Client, ClientTls
 from raftkv.transport.http.tls import DialTls
 from tests.integration.cli.raftkv_command import BOUND_SECONDS, COMMAND, environment
 from tests.support.certificates import Authority
-from tests.support.programs.raftctl import raftctl
+from tests.support.programs.in_process import raftctl
 
 MESSAGE = "the key {0} is encrypted: remove its password with `openssl pkey -in {0} -out NEW`"
 
