@@ -220,7 +220,8 @@ def unsafe(source: str) -> list[int]:
 
 def lazy_imports(source: str) -> list[int]:
     """Return the lines with a lazy import. mypyc accepts one, but imports at once."""
-    return [node.lineno for node in ast.walk(ast.parse(source)) if getattr(node, "is_lazy", False)]
+    nodes = ast.walk(ast.parse(source))
+    return [node.lineno for node in nodes if isinstance(node, ast.Import | ast.ImportFrom) and node.is_lazy]
 
 
 def check(modules: Sequence[str]) -> None:

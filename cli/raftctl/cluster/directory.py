@@ -355,7 +355,7 @@ def _authority_file(directory: Path, port: str, generation: int) -> Path:
 def _key(path: Path) -> Key:
     with _reading(path):
         key = load_pem_private_key(read_pem(path, "private key").text, None)
-    if not isinstance(key, Key):
+    if not isinstance(key, EllipticCurvePrivateKey):
         raise Failure(f"{path} has a key that raftctl did not create: move it away")
     return key
 

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-Key = ec.EllipticCurvePrivateKey
+type Key = ec.EllipticCurvePrivateKey
 
 CLOCK_SKEW = datetime.timedelta(hours=1)
 """Time by which a certificate is backdated, so that a machine with a slow clock accepts it."""
