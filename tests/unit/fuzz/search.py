@@ -34,18 +34,21 @@ class Outcome:
 
     inputs: int = 0
     seconds: float = 0.0
-    grown_bytes: int = 0
+    grown_bytes: int | None = None
+    """Growth of the resident memory after the warm-up, or None if it was not measured."""
     failures: list[tuple[bytes, str]] = field(default_factory=list)
 
     @property
     def leaks(self) -> bool:
         """Whether memory grew more than random variation explains."""
-        return self.grown_bytes > GROWTH_BYTES
+        return (self.grown_bytes or 0) > GROWTH_BYTES
 
     def __str__(self) -> str:
         rate = self.inputs / max(self.seconds, 1e-9)
-        grown = f"memory {self.grown_bytes / (1 << 20):+.1f} MiB after the warm-up{': LEAK' * self.leaks}"
-        return f"{self.inputs:,} inputs in {self.seconds:,.0f} s, {rate:,.0f}/s, {len(self.failures)} failures, {grown}"
+        text = f"{self.inputs:,} inputs in {self.seconds:,.0f} s, {rate:,.0f}/s, {len(self.failures)} failures"
+        if self.grown_bytes is not None:
+            text += f", memory {self.grown_bytes / (1 << 20):+.1f} MiB after the warm-up{': LEAK' * self.leaks}"
+        return text
 
 
 def memory_bytes() -> int:
@@ -129,5 +132,5 @@ def search(
         if now >= until:
             break
     outcome.seconds = time.monotonic() - began
-    outcome.grown_bytes = memory_bytes() - baseline if baseline else 0
+    outcome.grown_bytes = memory_bytes() - baseline if baseline else None
     return outcome

@@ -8,8 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from tests.unit.fuzz import guided
 from tests.unit.fuzz import search as search_module
 from tests.unit.fuzz import target as target_module
+from tests.unit.fuzz.guided import guided_search
 from tests.unit.fuzz.search import failure, search
 from tests.unit.fuzz.target import Target
 from tests.unit.fuzz.targets import TARGETS
@@ -51,6 +53,26 @@ def test_a_failure_is_found_and_recorded_once(tmp_path: Path, monkeypatch: pytes
     target.keep(data, "failing")
     assert target.kept() == [data]
     assert search(target, 2000, seed=1).inputs == 2000
+
+
+def guarded(data: bytes) -> None:
+    """Fails if three bytes are high. Each leads to a new branch."""
+    if len(data) == 3 and data[0] > 0x7F and data[1] > 0x7F and data[2] > 0x7F:
+        raise ZeroDivisionError
+
+
+@pytest.mark.slow
+def test_a_guided_search_keeps_inputs_that_reach_new_code_and_repeats_its_failure(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(guided, "ROUND_INPUTS", 100)
+    target = Target("guarded", guarded, (b"abc",), max_bytes=3)
+    [(data, problem)] = guided_search(target, 100_000, 1, tmp_path, code=__file__).failures
+    assert "ZeroDivisionError" in problem
+    kept = [file.read_bytes() for file in tmp_path.iterdir()]
+    assert data in kept
+    assert 1 < len(kept) < 8
+    assert guided_search(target, 0, 2, tmp_path, code=__file__).failures == [(data, problem)]
 
 
 @pytest.mark.slow
