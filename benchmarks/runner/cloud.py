@@ -39,7 +39,7 @@ class Cloud:
 
     def __init__(self, directory: Path, scale: float) -> None:
         model = directory / "model"
-        subprocess.run(["cc", "-O2", "-o", model, *SOURCES.glob("model/*.c")], check=True)
+        subprocess.run(["cc", "-std=gnu23", "-O2", "-o", model, *SOURCES.glob("model/*.c")], check=True)
         files = f"-model={model}", f"-objects={OBJECTS}", f"-registry={REGISTRY}"
         self._command = str(build_program(SOURCES)), *files, f"-scale={scale}"
         self._directory = directory

@@ -82,7 +82,7 @@ static int64_t start_sync(volatile struct disk *disk, struct file *file) {
   int64_t transfer = MAX(bytes * SECOND / disk->rate, operations * SECOND / disk->iops);
   busy_until = MAX(busy_until, time - BURST) + transfer;
   int64_t start = MAX(MAX(time, busy_until), disk->stalled_until);
-  int is_late = disk->late_one_in && random() % disk->late_one_in == 0;
+  bool is_late = disk->late_one_in && random() % disk->late_one_in == 0;
   return start + disk->sync + (is_late ? disk->late : 0);
 }
 
@@ -96,7 +96,7 @@ static int64_t start_sync(volatile struct disk *disk, struct file *file) {
 #define SYNC_WAKE_UP 1
 
 // Install the filter for this process and its children. Return the descriptor that reports their calls.
-static int trap_calls(void) {
+static int trap_calls() {
   struct sock_filter filter[] = {
       LOAD(nr),
       ON(SYS_fsync, SECCOMP_RET_USER_NOTIF),
@@ -130,10 +130,10 @@ static void answer(int calls, uint64_t call, int flags) {
 }
 
 static void receive_call(int calls, int process, volatile struct disk *disk) {
-  struct seccomp_notif call = {0};
+  struct seccomp_notif call = {};
   if (ioctl(calls, SECCOMP_IOCTL_NOTIF_RECV, &call) != 0) return;
   unsigned fd = call.data.args[0];
-  struct file *file = &files[fd % MAX_FILES];
+  auto file = &files[fd % MAX_FILES];
   if (call.data.nr == SYS_pwrite64) {
     count_write(file, call.data.args[3], call.data.args[2]);
     answer(calls, call.id, SECCOMP_USER_NOTIF_FLAG_CONTINUE);

@@ -31,8 +31,8 @@ static struct queue {
 } queues[HOSTS][HOSTS];
 
 static void enqueue(int from, int to, const void *data, int size) {
-  volatile struct link *link = &world->link[from][to];
-  struct queue *queue = &queues[from][to];
+  auto link = &world->link[from][to];
+  auto queue = &queues[from][to];
   int64_t time = now();
   if (queue->busy_until > time + MAX_QUEUE) return;
   link->bytes += size;
@@ -67,7 +67,7 @@ static void receive(int from) {
 // Deliver the packets that are due, and return when the next one is.
 static int64_t deliver(struct queue *queue, int to) {
   while (queue->first) {
-    struct packet *packet = queue->first;
+    auto packet = queue->first;
     if (packet->due > now() + TOLERANCE) return packet->due;
     if (write(FIRST_DEVICE + to, packet->data, packet->size) < 0) warn("cannot deliver a packet");
     queue->first = packet->next;
@@ -76,7 +76,7 @@ static int64_t deliver(struct queue *queue, int to) {
   return INT64_MAX;
 }
 
-void run_links(void) {
+void run_links() {
   prctl(PR_SET_TIMERSLACK, 1);
   struct pollfd devices[HOSTS];
   for (int host = 0; host < HOSTS; host++) {

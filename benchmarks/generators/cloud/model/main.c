@@ -13,7 +13,7 @@
 
 volatile struct hardware *world;
 
-int64_t now(void) {
+int64_t now() {
   struct timespec time;
   clock_gettime(CLOCK_MONOTONIC, &time);
   return time.tv_sec * SECOND + time.tv_nsec;
@@ -22,13 +22,13 @@ int64_t now(void) {
 void poll_until(struct pollfd *fds, int count, int64_t deadline) {
   int64_t left = deadline - now();
   if (left < 0) left = 0;
-  ppoll(fds, count, &(struct timespec){left / SECOND, left % SECOND}, NULL);
+  ppoll(fds, count, &(struct timespec){left / SECOND, left % SECOND}, nullptr);
 }
 
 int main(int count, char **args) {
   if (count < 3) errx(2, "usage: model FILE links, or model FILE HOST COMMAND...");
   int file = open(args[1], O_RDWR | O_CLOEXEC);
-  world = mmap(NULL, sizeof *world, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
+  world = mmap(nullptr, sizeof *world, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
   if (world == MAP_FAILED) err(1, "%s", args[1]);
   if (strcmp(args[2], "links") == 0) {
     run_links();

@@ -4,8 +4,8 @@
 #include <poll.h>
 #include <stdint.h>
 
-#define SECOND INT64_C(1000000000)
-enum { HOSTS = 4 };
+constexpr int64_t SECOND = 1'000'000'000;
+constexpr int HOSTS = 4;
 
 // hardware.go has the same structures, and describes their fields.
 struct link {
@@ -23,10 +23,10 @@ struct hardware {
 
 extern volatile struct hardware *world;
 
-int64_t now(void);
+int64_t now();
 // Wait until a descriptor is ready, or until the deadline.
 void poll_until(struct pollfd *fds, int count, int64_t deadline);
 // Carry IP packets between the hosts, forever.
-void run_links(void);
+[[noreturn]] void run_links();
 // Run a command on a disk, until it exits.
 void run_on_disk(volatile struct disk *disk, char **command);
