@@ -2,6 +2,7 @@ module raftkv/tests/robustness/checker
 
 go 1.27.0
 
+// etcd decides the versions of the other modules: its checks are tested with them, and the builds share Go's cache.
 require (
 	github.com/anishathalye/porcupine v1.1.0
 	go.etcd.io/etcd/server/v3 v3.7.5

@@ -2,6 +2,7 @@ module raftkv/benchmarks/fleet_client
 
 go 1.27.0
 
+// etcd decides the versions of the other modules: this program must behave like its clients, and the builds share Go's cache.
 require (
 	go.etcd.io/etcd/api/v3 v3.7.5
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5
