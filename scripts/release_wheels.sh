@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the wheels of a release in dist/release: a compiled one for each supported Python on this platform, and one in
-# plain Python for all other systems. Arguments go to cibuildwheel, which needs Docker on Linux.
+# Builds the wheels of a release in dist/release: a compiled one for this platform, and one in plain Python for all
+# other systems. Arguments go to cibuildwheel, which needs Docker on Linux.
 set -eu
 cd "$(dirname "$0")/.."
 

@@ -54,24 +54,22 @@ jobs:
           ARGS: ${{ matrix.tests }}
           COMPILED: ${{ matrix.compiled }}
 
-  # 3.14.2 is here for its incremental garbage collector.
-  versions:
+  # `make run` and `make test` in a new clone, in both forms.
+  newcomer:
     runs-on: ubuntu-24.04
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.12", "3.13", "3.14.2", "3.14", "3.15"]
         form: [plain, compiled]
     # Hiding /proc needs privileges.
     container:
-      image: python:${{ matrix.python }}-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 4g
     timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
-      - run: .ci/newcomer "$(echo ${{ matrix.python }} | cut -d . -f 1,2)" ${{ matrix.form }}
-      - run: make test SUITE=slow ARGS=tests/unit/system/test_garbage.py
+      - run: .ci/newcomer ${{ matrix.form }}
 
   seeds:
     runs-on: ubuntu-24.04
@@ -86,7 +84,7 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
       # Each night has its own 30,000 consecutive seeds. `raftkv sim --seed N` reproduces a failure.
-      - run: make sim COMPILED=1 PYTHON=python3.15 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000"
+      - run: make sim COMPILED=1 ARGS="--first ${{ github.run_number }}${{ matrix.part }}0000 --seeds 10000"
 
   # The unit and simulation tests on the compiled wheel, with new examples from Hypothesis.
   compiled:
@@ -96,9 +94,9 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
-      - run: make test COMPILED=1 PYTHON=python3.11 ARGS=--hypothesis-profile=search
-      - run: make test SUITE=slow COMPILED=1 PYTHON=python3.11 ARGS="--hypothesis-profile=search --ignore=tests/simulation/search --ignore=tests/simulation/model"
+        with: {python-version: "3.15"}
+      - run: make test COMPILED=1 ARGS=--hypothesis-profile=search
+      - run: make test SUITE=slow COMPILED=1 ARGS="--hypothesis-profile=search --ignore=tests/simulation/search --ignore=tests/simulation/model"
 
   fuzz:
     runs-on: ubuntu-24.04
@@ -107,8 +105,8 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-python@v6
-        with: {python-version: "3.11"}
-      - run: PYTHON=python3.11 scripts/fuzz.sh 3600
+        with: {python-version: "3.15"}
+      - run: scripts/fuzz.sh 3600
       - uses: actions/upload-artifact@v5
         if: failure()
         with: {name: fuzz, path: build/fuzz/*.*}

@@ -23,7 +23,6 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
       - run: scripts/release_wheels.sh
-        env: {PYTHON: python3.15}
       - uses: actions/upload-artifact@v5
         with:
           name: wheels-${{ matrix.system }}
@@ -39,7 +38,6 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
       - run: scripts/source_archive.sh
-        env: {PYTHON: python3.15}
       - run: python -m pip install dist/release/*.tar.gz
       - run: raftkv --version | grep compiled && raftkv sim --seeds 3
       - uses: actions/upload-artifact@v5
@@ -61,8 +59,8 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.15"}
       - run: docker build --tag raftkv .
-      - run: make test SUITE=real PYTHON=python3.15 ARGS=tests/interop/tools/test_compose.py
-      - run: make test SUITE=soak PYTHON=python3.15 ARGS=tests/interop/tools/test_compose.py
+      - run: make test SUITE=real ARGS=tests/interop/tools/test_compose.py
+      - run: make test SUITE=soak ARGS=tests/interop/tools/test_compose.py
       - run: make partition COMPOSE=1
       - run: docker save --output raftkv-image.tar raftkv
       - uses: actions/upload-artifact@v5

@@ -42,7 +42,7 @@ jobs:
       # The tests of the client build etcd, and GitHub's Macs have no Go in PATH.
       - uses: actions/setup-go@v6
         with: {go-version: stable, cache: false}
-      - run: make test PYTHON=python3.15
+      - run: make test
       - run: make test COMPILED=1
       - run: make test SUITE=portable
       - run: make sim ARGS="--seeds 20"
