@@ -1,9 +1,12 @@
 """Three members of etcd or raftkv, the programs around them, and the situations in which they are tested."""
 
 import contextlib
+import os
 import re
+import shutil
 import socket
 import subprocess
+import sys
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -23,8 +26,9 @@ from raftkv.testing.addresses import LOOPBACK
 from raftkv.testing.namespaces import Namespaces
 from tests.support.paths import ROOT
 from tests.support.programs import balancers
+from tests.support.programs.etcd_build import CACHE
 from tests.support.programs.etcd_programs import ETCD
-from tests.support.programs.installation import BOUND_SECONDS, Installation, environment, interpreter, run
+from tests.support.programs.installation import BOUND_SECONDS, Installation, environment, run
 from tests.support.programs.processes import CALL_SECONDS, Cluster, free_ports
 
 TRAEFIK = balancers.PROGRAMS["traefik"]
@@ -33,14 +37,28 @@ RARE_ELECTIONS = ("--election-timeout", "10000")
 """Flags of a cluster that keeps its leader on a busy machine. A longer timeout would delay the start of etcd."""
 ALONE_SECONDS = 8.0
 """Time for which a starting member has no quorum. It exceeds the request timeout of 7 s."""
+OLDER_PYTHON = "3.12"
+"""The last version with a wheel of vineyard. NIXL and Mooncake have none after 3.14. `.ci/install` provides it."""
+
+
+def older_python() -> str:
+    """Return the path of `OLDER_PYTHON`, from PATH or `.ci/install`. Skip the test without it."""
+    name = f"python{OLDER_PYTHON}"
+    for path in filter(None, map(shutil.which, (CACHE / name / "bin" / name, name))):
+        # A pyenv shim may exist without working.
+        if subprocess.run([path, "-V"], capture_output=True).returncode == 0:
+            return os.fspath(path)
+    pytest.skip(f"needs {name} in PATH")
 
 
 def install(directory: Path, *names: str) -> Installation:
-    """Install programs from requirements/programs in a new environment. All of them have wheels for Python 3.11."""
-    run(interpreter("3.11"), "-m", "venv", "--without-pip", directory, cwd=directory.parent)
+    """Install programs from requirements/programs in a new environment. Only Dynamo gets a Python that runs raftkv."""
+    python = sys.executable if names == ("dynamo",) else older_python()
+    run(python, "-m", "venv", "--without-pip", directory, cwd=directory.parent)
     installation = Installation(directory)
     for name in names:
-        installation.pip("install", "--no-deps", "--require-hashes", "-r", ROOT / f"requirements/programs/{name}.lock")
+        lock = ROOT / f"requirements/programs/{name}.lock"
+        installation.pip("install", "--no-deps", "--only-binary=:all:", "--require-hashes", "-r", lock)
     return installation
 
 

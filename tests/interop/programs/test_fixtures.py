@@ -1,4 +1,4 @@
-"""Both pytest fixtures serve Dynamo and Mooncake, which keep the interpreter lock while they wait for etcd."""
+"""Both pytest fixtures serve Dynamo, which keeps the interpreter lock while it waits for etcd."""
 
 from pathlib import Path
 
@@ -8,8 +8,7 @@ from tests.interop.programs.harness import install, run_isolated
 
 pytestmark = pytest.mark.soak
 
-TESTS = {
-    "dynamo": """
+TEST = """
 import asyncio
 from dynamo.runtime import DistributedRuntime
 
@@ -19,25 +18,15 @@ def test_runtime(FIXTURE):
         return runtime.endpoint("tests.backend.generate").connection_id()
 
     assert asyncio.run(connect()) in FIXTURE.client().lease_ids()
-""",
-    "mooncake": """
-from mooncake.engine import TransferEngine
-
-def test_engine(FIXTURE):
-    engine = TransferEngine()
-    assert engine.initialize("127.0.0.1:25401", "etcd://" + FIXTURE.endpoints, "tcp", "") == 0
-    assert FIXTURE.client().count("mooncake/")
-""",
-}
-"""A user's test of each program. Dynamo finds the members in $ETCD_ENDPOINTS, which the fixtures set."""
+"""
+"""A user's test. Dynamo finds the members in $ETCD_ENDPOINTS, which the fixtures set."""
 
 
-@pytest.mark.parametrize("program", TESTS)
-def test_a_program_runs_in_the_process_of_the_test(program: str, pure_wheel: Path, tmp_path: Path) -> None:
-    installation = install(tmp_path / "environment", program)
+def test_dynamo_runs_in_the_process_of_the_test(pure_wheel: Path, tmp_path: Path) -> None:
+    installation = install(tmp_path / "environment", "dynamo")
     installation.add(pure_wheel, "pytest")
     for fixture in ("raftkv", "raftkv_cluster"):
-        (tmp_path / f"test_{fixture}.py").write_text(TESTS[program].replace("FIXTURE", fixture))
-        # Both programs keep one connection for the whole process, so each test needs a run of its own.
+        (tmp_path / f"test_{fixture}.py").write_text(TEST.replace("FIXTURE", fixture))
+        # Dynamo keeps one connection for the whole process, so each test needs a run of its own.
         command = f"{installation.directory}/bin/pytest --basetemp {fixture} test_{fixture}.py"
         assert "1 passed" in run_isolated(command, tmp_path)

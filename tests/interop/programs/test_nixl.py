@@ -53,40 +53,22 @@ def wait_forgotten(reader: Driver) -> None:
     until(forgotten, "the reader has dropped the withdrawn metadata")
 
 
-def test_an_agent_reads_the_memory_of_another_until_it_is_withdrawn(
+def test_metadata_that_is_published_at_a_starting_cluster_is_stored(
     kind: str, nixl: Installation, tmp_path: Path
 ) -> None:
-    with Site(kind, tmp_path, *RARE_ELECTIONS) as site:
-        site.cluster.start()
-        one, two, _ = site.cluster.members
-        owner, reader = agent(site, nixl, "owner", one), agent(site, nixl, "reader", two)
-        address = owner.start("owner", "a block of the cache")
-        reader.start("reader", "")
-        publish(owner, site.client(one))
-        follow(reader, two)
-        assert reader.read("owner", address) == "a block of the cache"
-
-        owner.withdraw()
-        wait_forgotten(reader)
-        assert site.client(two).get(METADATA) is None
-
-
-@pytest.mark.parametrize("restart", [False, True], ids=["first-start", "restart"])
-def test_metadata_that_is_published_at_a_starting_cluster_is_stored(
-    kind: str, restart: bool, nixl: Installation, tmp_path: Path
-) -> None:
-    with Site(kind, tmp_path) as site:
-        owner = agent(site, nixl, "owner", site.cluster.members[0])
-        if restart:
-            site.cluster.start()
-            site.cluster.stop()
+    def publish_during(start: str) -> None:
+        owner = agent(site, nixl, start, site.cluster.members[0])
         with site.starting() as first:
-            owner.start("owner", "")
+            owner.start(start, "")
             owner.publish()
-        client = site.client(first)
-
-        until(lambda: client.get(METADATA) or "Failed" in owner.process.log(), "the agent has its response")
+        client, key = site.client(first), METADATA.replace("owner", start)
+        until(lambda: client.get(key) or "Failed" in owner.process.log(), "the agent has its response")
         assert "Failed" not in owner.process.log()
+
+    with Site(kind, tmp_path) as site:
+        publish_during("first-start")
+        site.cluster.stop()
+        publish_during("restart")
 
 
 def test_an_agent_at_a_late_follower_misses_no_withdrawal(kind: str, nixl: Installation, tmp_path: Path) -> None:
@@ -104,6 +86,11 @@ def test_an_agent_at_a_late_follower_misses_no_withdrawal(kind: str, nixl: Insta
             with site.late(follower):
                 publish(owner, client, withdraw_first=True)
             wait_forgotten(reader)
+
+        follow(reader, follower)
+        owner.withdraw()
+        wait_forgotten(reader)
+        assert site.client(follower).get(METADATA) is None
 
 
 def test_only_the_agent_at_a_killed_leader_misses_a_withdrawal(kind: str, nixl: Installation, tmp_path: Path) -> None:
