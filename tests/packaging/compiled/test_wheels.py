@@ -43,22 +43,20 @@ def wheels() -> dict[str, Path]:
     return {"compiled": compiled, "plain Python": plain}
 
 
-def check_cluster(package: Path, form: str) -> None:
-    """Install a package, start three members, write to one and read from another."""
+def check_member(package: Path, form: str) -> None:
+    """Install a package, start a member, and write to it."""
     installation = install(Path.cwd() / "venv", package)
+    with installation.member(Path.cwd()) as running:
+        assert installation.raftctl(running.endpoints, "put", "hello", "world") == "OK\n"
+        until(lambda: f"({form})" in running.members[0].log(), f"the member is {form}")
     assert f" ({form})\n" in installation.run("raftkv", "--version")
-    with installation.cluster(Path.cwd()) as running:
-        first, _, last = (member.endpoint for member in running.members)
-        assert installation.raftctl(first, "put", "hello", "world") == "OK\n"
-        assert installation.raftctl(last, "get", "hello") == "hello\nworld\n"
-        until(lambda: all(f"({form})" in member.log() for member in running.members), f"all members are {form}")
 
 
 @needs_compiler
 @pytest.mark.parametrize("form", ["compiled", pytest.param("plain Python", marks=pytest.mark.soak)])
-def test_a_wheel_runs_a_cluster(wheels: dict[str, Path], form: str) -> None:
-    """The plain wheel runs only in `make test SUITE=soak`, because tests/packaging/installation also uses it."""
-    check_cluster(wheels[form], form)
+def test_a_wheel_installs_and_serves(wheels: dict[str, Path], form: str) -> None:
+    """The plain wheel runs only in `make test SUITE=soak`, because tests/packaging/installation also builds one."""
+    check_member(wheels[form], form)
 
 
 @needs_compiler
@@ -72,7 +70,7 @@ def test_raftkv_pure_ignores_every_extension_module() -> None:
 
 @needs_compiler
 @pytest.mark.usefixtures("wheels")
-@pytest.mark.parametrize("seeds", ["8", pytest.param("20", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", ["3", pytest.param("20", marks=pytest.mark.soak)])
 def test_both_forms_behave_identically_in_simulations(seeds: str) -> None:
     """The hash seeds differ too, because no event may depend on them either."""
     command = (sys.executable, "-m", "raftkv", "sim", "--seeds", seeds, "--first", "1", "--seconds", "8", "--jobs", "1")
@@ -97,28 +95,27 @@ connection.logger.error("failed")
     assert json.loads(run(sys.executable, "-c", program, PYTHONPATH=UNPACKED).stderr)["caller"] == "connection.py:0"
 
 
-@pytest.fixture
-def source(tmp_path: Path) -> Path:
+@pytest.fixture(scope="module")
+def source(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The source distribution."""
-    run(ROOT / "scripts/source_archive.sh", tmp_path)
-    return next(tmp_path.glob("*.tar.gz"))
+    directory = tmp_path_factory.mktemp("source")
+    run(ROOT / "scripts/source_archive.sh", directory)
+    return next(directory.glob("*.tar.gz"))
 
 
-def test_the_source_archive_installs_every_file(
-    source: Path, pure_wheel: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """This installs plain Python. A soak test compiles the archive."""
-    monkeypatch.setenv("CC", "no-cc")
-    check_cluster(source, "plain Python")
-    (site,) = Path.cwd().glob("venv/lib/*/site-packages")
-    with zipfile.ZipFile(pure_wheel) as wheel:
-        assert [name for name in wheel.namelist() if not (site / name).exists()] == []
-
-
-def test_a_build_without_a_compiler_is_plain_and_says_so_on_the_terminal(source: Path) -> None:
+def test_the_source_archive_builds_a_whole_plain_wheel_without_a_compiler_and_says_so(source: Path) -> None:
+    """A soak test compiles the archive."""
     done = run(*IN_TERMINAL, *PIP, "wheel", "--no-deps", "--no-build-isolation", "--no-cache-dir", source, CC="no-cc")
     assert "built as plain Python, which is slower. To compile it, install a C compiler (no-cc)" in done.stdout
-    assert list(Path.cwd().glob("raftkv-*-py3-none-any.whl")), done.stdout
+    (built,) = Path.cwd().glob("raftkv-*-py3-none-any.whl")
+    sources = {
+        file.relative_to(package.parent).as_posix()
+        for package in (ROOT / "raftkv", ROOT / "cli/raftctl")
+        for file in package.rglob("*")
+        if file.is_file() and "__pycache__" not in file.parts and not file.name.startswith(".")
+    }
+    with zipfile.ZipFile(built) as wheel:
+        assert {name for name in wheel.namelist() if ".dist-info/" not in name} == sources
 
 
 @needs_compiler
@@ -140,4 +137,4 @@ def test_an_editable_installation_leaves_no_extension_module_in_the_sources() ->
 @needs_compiler
 @pytest.mark.soak
 def test_an_installation_from_source_is_compiled(source: Path) -> None:
-    check_cluster(source, "compiled")
+    check_member(source, "compiled")

@@ -1,1 +1,1 @@
-"""raftkv as users install it: with the oldest and newest versions that it supports, and beside other etcd packages."""
+"""raftkv as users install it: from a git URL, by the tutorial, with its extras, and beside other etcd packages."""

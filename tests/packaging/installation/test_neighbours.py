@@ -4,12 +4,13 @@ Guarantees: installs.
 """
 
 import shutil
+import sys
 from pathlib import Path
 from typing import NamedTuple
 
 import pytest
 
-from tests.support.programs.installation import Installation, install
+from tests.support.programs.installation import UV, run
 
 
 class Neighbour(NamedTuple):
@@ -35,6 +36,7 @@ NEIGHBOURS = [
 ]
 """CI runs the first, and soak tests the rest."""
 RAFTKV = "raftkv.client, raftkv.testing, raftkv.server.member.member, raftctl.commands.kv"
+PYTEST = (sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "raftkv.pytest_plugin")
 CONFTEST = """
 import {imports}
 import asyncio, pytest
@@ -48,20 +50,16 @@ def put():
 """
 
 
-@pytest.fixture(scope="module")
-def installation(pure_wheel: Path, tmp_path_factory: pytest.TempPathFactory) -> Installation:
-    """raftkv, and the dependencies of the neighbours."""
-    return install(tmp_path_factory.mktemp("venv"), pure_wheel, "pytest", "six", "tenacity")
-
-
 @pytest.mark.parametrize(
     "neighbour",
     [NEIGHBOURS[0], *(pytest.param(one, marks=pytest.mark.soak) for one in NEIGHBOURS[1:])],
     ids=lambda one: one.requirement,
 )
-def test_a_project_uses_both(neighbour: Neighbour, installation: Installation, tmp_path: Path) -> None:
-    # The package goes into the project, because some packages have the same import name.
-    installation.pip("install", "--no-deps", "--target", tmp_path, neighbour.requirement)
+def test_a_project_uses_both(neighbour: Neighbour, tmp_path: Path) -> None:
+    # The package goes into the project, because some packages have the same import name. Its dependencies are those
+    # of the tests.
+    into_project = (f"--python={sys.executable}", "--no-deps", "--target=.")
+    run(*UV, "pip", "install", *into_project, neighbour.requirement, cwd=tmp_path)
     project = shutil.copy(Path(__file__).with_name("neighbour_project.py"), tmp_path / "test_project.py")
     variables = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": neighbour.implementation}
     for imports, selection, count in (
@@ -72,5 +70,5 @@ def test_a_project_uses_both(neighbour: Neighbour, installation: Installation, t
         (tmp_path / "conftest.py").write_text(CONFTEST.format(imports=imports, put=neighbour.put))
         # Both files have the same size, so Python could mistake the bytecode of the first for that of the second.
         shutil.rmtree(tmp_path / "__pycache__", ignore_errors=True)
-        output = installation.run("pytest", project, *selection, **variables)
+        output = run(*PYTEST, project, *selection, cwd=tmp_path, **variables)
         assert f" {count} passed" in output, output

@@ -34,7 +34,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     constraints = directory.parent / "constraints"
     constraints.write_text("\n".join(pins("dev")))
     variables = environment(
-        # The first python3 is that of the tests. Their raftkv and raftctl must not be found.
+        # The first Python is that of the tests. Their raftkv and raftctl must not be found.
         PATH=os.pathsep.join((os.path.dirname(os.path.realpath(sys.executable)), os.defpath)),
         PIP_CONSTRAINT=str(constraints),
         PIP_NO_COMPILE="0",  # pip reads this as the value of --compile.
@@ -69,6 +69,9 @@ def test_the_newcomers_path(shell: Shell) -> None:
         if "--restore-from" in command:
             command = prepared_restore(shell, command)
         output = shell.run(command)
+        if "pip install" in command:
+            # Otherwise each of the five members would compile the same modules.
+            shell.run("python -c 'import raftkv.main, raftkv.serve'")
         if "-w table" in command:
             assert "IS LEADER" in output
             assert max(map(len, output.splitlines())) <= 120, output

@@ -19,7 +19,7 @@ def use_blocking(endpoints: str) -> None:
             assert found is not None
             assert (found.value, found.lease) == (b"1", lease.id)
             if "fork" in multiprocessing.get_all_start_methods():
-                # Since Python 3.12, a fork warns if the process has threads.
+                # A fork warns if the process has threads.
                 warnings.filterwarnings("ignore", "This process", DeprecationWarning)
                 child = multiprocessing.get_context("fork").Process(
                     target=client.put, args=("blocking", "2"), kwargs={"lease": lease.id}

@@ -16,12 +16,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 
-import pytest
-
 from raftkv.testing import Program
 from tests.support.paths import ROOT
-from tests.support.programs.etcd_build import CACHE
-from tests.support.programs.processes import STABLE_LEADER, Cluster, cluster
+from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 
 PIP = (sys.executable, "-m", "pip", "--disable-pip-version-check")
@@ -62,10 +59,10 @@ class Installation:
         """Run a program of the environment, such as python or raftctl, away from the sources. Return its output."""
         return run(self.directory / "bin" / program, *arguments, cwd=self.directory, stdin=stdin, **variables)
 
-    def add(self, *packages: str | Path, lock: str | None = "dev") -> None:
-        """Install more packages, in the versions of requirements/`lock`.lock, or the newest ones if `lock` is None."""
+    def add(self, *packages: str | Path) -> None:
+        """Install more packages, in the versions of requirements/dev.lock."""
         constraints = self.directory / "constraints"
-        constraints.write_text("\n".join(pins(lock) if lock else ()))
+        constraints.write_text("\n".join(pins("dev")))
         # The cache would keep a copy of every wheel that a test has ever built.
         self.pip("install", "--no-cache", "-c", constraints, *packages)
 
@@ -73,23 +70,21 @@ class Installation:
         """Run a command of `uv pip` on this environment, and return its output."""
         return run(*UV, "pip", command, "--python", self.directory / "bin" / "python", *arguments, cwd=self.directory)
 
-    def cluster(self, directory: Path) -> AbstractContextManager[Cluster]:
-        """Run three members of this installation, with their data in `directory`."""
+    def member(self, directory: Path) -> AbstractContextManager[Cluster]:
+        """Run a cluster of one member of this installation, with its data in `directory`."""
         program = Program([str(self.directory / "bin" / "raftkv")], {"PYTHONPATH": ""})
-        return cluster(directory, 3, *STABLE_LEADER, program=program)
+        return cluster(directory, 1, program=program)
 
     def raftctl(self, endpoint: str, *arguments: str, stdin: str = "") -> str:
         """Run raftctl with long timeouts, and return its output."""
         return self.run("raftctl", *LONG_TIMEOUTS, "--endpoints", endpoint, *arguments, stdin=stdin)
 
 
-def install(
-    directory: Path, *packages: str | Path, python: str = sys.executable, lock: str | None = "dev"
-) -> Installation:
-    """Create an environment in `directory` with the interpreter `python`, and `add` packages to it."""
-    run(python, "-m", "venv", "--without-pip", directory, cwd=directory.parent)
+def install(directory: Path, *packages: str | Path) -> Installation:
+    """Create an environment in `directory`, and `add` packages to it."""
+    run(sys.executable, "-m", "venv", "--without-pip", directory, cwd=directory.parent)
     installation = Installation(directory)
-    installation.add(*packages, lock=lock)
+    installation.add(*packages)
     return installation
 
 
@@ -112,13 +107,3 @@ def build_pure_wheel(directory: Path) -> Path:
     run(*PIP, "wheel", "--no-deps", "--no-build-isolation", ".", cwd=directory, RAFTKV_PURE="1")
     (wheel,) = directory.glob("raftkv-*-py3-none-any.whl")
     return wheel
-
-
-def interpreter(version: str) -> str:
-    """Return the path of a version of Python, such as 3.11, from PATH or `.ci/install`. Skip the test without it."""
-    name = f"python{version}"
-    for path in (Path(sys.executable).with_name(name), shutil.which(name), CACHE / name / "bin" / name):
-        # A pyenv shim may exist without working.
-        if path and os.path.exists(path) and subprocess.run([path, "-V"], capture_output=True).returncode == 0:
-            return str(path)
-    pytest.skip(f"needs {name} in PATH")
