@@ -13,7 +13,7 @@ from raftkv.supervision.program import RAFTKV
 from raftkv.testing import Program
 from tests.integration.cluster.store_files import flush, segments
 from tests.support.paths import ROOT
-from tests.support.programs.foreign import debian_root, site_packages
+from tests.support.programs.foreign import PYTHON, cached, debian_root, install_python, site_packages
 from tests.support.programs.installation import run
 from tests.support.programs.processes import STABLE_LEADER, Cluster, Process
 
@@ -24,12 +24,13 @@ VALUE_BYTES = (0, 1, 15, 100, 257, 3000, 20_000, 1_100_000)
 
 @pytest.fixture
 def arm64() -> Program:
-    """The sources, on Debian's Python and a processor with only the first version of the instruction set."""
+    """The sources, on conda-forge's Python and a processor with only the first version of the instruction set."""
     qemu = debian_root("bookworm", "amd64", "qemu-user-static") / "usr/bin/qemu-aarch64-static"
-    root = debian_root("bookworm", "arm64", "python3", "libstdc++6")
-    site = site_packages("aarch64-manylinux_2_36", "3.11")
-    python = [str(qemu), "-cpu", "cortex-a72", "-L", str(root), str(root / "usr/bin/python3.11"), "-P"]
-    variables = {"PYTHONHOME": str(root / "usr"), "PYTHONPATH": f"{ROOT}:{site}"}
+    root = debian_root("bookworm", "arm64", "libstdc++6")
+    prefix = cached("python-arm64", PYTHON, lambda empty: install_python(empty / "usr", "--platform=linux-aarch64"))
+    python = [str(qemu), "-cpu", "cortex-a72", "-L", str(root), str(prefix / f"usr/bin/python{PYTHON}"), "-P"]
+    site = site_packages("aarch64-manylinux_2_36")
+    variables = {"PYTHONHOME": str(prefix / "usr"), "PYTHONPATH": f"{ROOT}:{site}"}
     assert run(*python, "-c", "import os; print(os.uname().machine)", cwd=ROOT, **variables) == "aarch64\n"
     return Program([*python, "-m", "raftkv"], variables)
 

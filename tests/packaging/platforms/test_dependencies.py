@@ -13,7 +13,6 @@ from tests.support.paths import ROOT
 from tests.support.programs.installation import UV, pins, run
 
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
-PYTHONS = [one.split()[-1] for one in PROJECT["project"]["classifiers"] if ":: Python :: 3." in one]
 PLATFORMS = (
     "x86_64-manylinux_2_28",
     "aarch64-manylinux_2_28",
@@ -29,12 +28,12 @@ REQUIREMENTS = {
     "make run": pins("run"),
 }
 SLOW = {platform: {"protobuf"} for platform in PLATFORMS if "musl" in platform}
-"""The packages whose wheel for a platform lacks their native code. `raftkv.system.fallbacks` must report each."""
+"""The packages whose wheel for a platform lacks their native code. docs/install.md must name each."""
 
 
-def wheels(requirements: list[str], platform: str, python: str) -> dict[str, list[str]]:
+def wheels(requirements: list[str], platform: str) -> dict[str, list[str]]:
     """Resolve requirements, and return the URLs of the wheels that fit the platform, by package."""
-    target = (f"--python={sys.executable}", f"--python-platform={platform}", f"--python-version={python}")
+    target = (f"--python={sys.executable}", f"--python-platform={platform}")
     lock = run(*UV, "pip", "compile", "--format=pylock.toml", *target, "-", cwd=ROOT, stdin="\n".join(requirements))
     return {one["name"]: [wheel["url"] for wheel in one.get("wheels", ())] for one in tomllib.loads(lock)["packages"]}
 
@@ -44,9 +43,8 @@ def native(packages: dict[str, list[str]]) -> set[str]:
 
 
 @pytest.mark.parametrize("command", REQUIREMENTS)
-@pytest.mark.parametrize("python", [*(pytest.param(one, marks=pytest.mark.soak) for one in PYTHONS[:-1]), PYTHONS[-1]])
-def test_nothing_is_built_from_source_or_silently_slow(python: str, command: str) -> None:
-    found = {platform: wheels(REQUIREMENTS[command], platform, python) for platform in PLATFORMS}
+def test_nothing_is_built_from_source_or_silently_slow(command: str) -> None:
+    found = {platform: wheels(REQUIREMENTS[command], platform) for platform in PLATFORMS}
     built = [f"{name} on {platform}" for platform in PLATFORMS for name, urls in found[platform].items() if not urls]
     assert not built, f"these have no wheel: {', '.join(built)}"
     native_anywhere = set().union(*map(native, found.values()))

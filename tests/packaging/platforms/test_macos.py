@@ -83,6 +83,10 @@ def test_the_boot_id_is_known() -> None:
     assert found.stdout.decode() == Path("/proc/sys/kernel/random/boot_id").read_text().replace("-", "")
 
 
+def test_thread_pools_work() -> None:
+    assert run_on("darwin", "-c", "import asyncio; asyncio.run(asyncio.to_thread(print, 'OK'))").stdout == b"OK\n"
+
+
 def test_snapshots_and_defragmented_stores_are_fully_synced(tmp_path: Path) -> None:
     def on_files(*arguments: str) -> None:
         # raftctl has its own record, because the member may sync at any time.

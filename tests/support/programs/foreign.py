@@ -1,15 +1,17 @@
-"""Programs and Python packages for other platforms, which tests run under qemu or Wine. Each is fetched once.
+"""Programs and Python packages for other systems, which tests run under qemu or in containers. Each is fetched once.
 
 Example:
-    root = debian_root("bookworm", "arm64", "python3", "libstdc++6")
-    site = site_packages("aarch64-manylinux_2_36", "3.11")
+    root = debian_root("bookworm", "arm64", "libstdc++6")
+    site = site_packages("aarch64-manylinux_2_36")
 """
 
 import fcntl
 import getpass
 import hashlib
+import os
 import shutil
 import sys
+import sysconfig
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -20,6 +22,7 @@ from tests.support.paths import ROOT
 from tests.support.programs.etcd_build import CACHE
 from tests.support.programs.installation import UV, run
 
+PYTHON = sysconfig.get_python_version()
 _KEYRING = Path("/usr/share/keyrings/debian-archive-keyring.gpg")
 
 
@@ -79,19 +82,31 @@ def debian_root(suite: str, architecture: str, *packages: str) -> Path:
     return cached(f"debian-{suite}-{architecture}", " ".join(packages), unpack)
 
 
-def site_packages(platform: str, python: str) -> Path:
+def site_packages(platform: str) -> Path:
     """Return a directory with the packages of requirements/run.lock, which does not include raftkv.
 
-    `platform` is uv's name, such as x86_64-pc-windows-msvc, and `python` is a version, such as 3.13.
+    `platform` is uv's name, such as aarch64-manylinux_2_36.
     """
     lock = ROOT / "requirements" / "run.lock"
 
     def install(site: Path) -> None:
-        target = (f"--target={site}", f"--python-platform={platform}", f"--python-version={python}")
+        target = (f"--target={site}", f"--python-platform={platform}", "--compile-bytecode")
         wheels = ("--only-binary=:all:", "--require-hashes", f"--requirements={lock}")
         run(*UV, "pip", "install", f"--python={sys.executable}", *target, *wheels, cwd=site)
 
-    return cached(f"site-{platform}-{python}", lock.read_text(), install)
+    return cached(f"site-{platform}", PYTHON + lock.read_text(), install)
+
+
+def micromamba() -> str:
+    """Return the path of micromamba, from the places where `.ci/install` looks. Skip the test without it."""
+    places = os.pathsep.join([*os.get_exec_path(), "/usr/local/bin", f"{Path.home()}/.local/bin", f"{Path.home()}/bin"])
+    return shutil.which(os.environ.get("MAMBA_EXE", "micromamba"), path=places) or pytest.skip("needs micromamba")
+
+
+def install_python(prefix: Path, *options: str, **variables: str) -> None:
+    """Install conda-forge's build of this Python in the new directory `prefix`. `options` are micromamba's."""
+    create = ("create", "--yes", "--always-copy", "--override-channels", "--channel=conda-forge")
+    run(micromamba(), *create, f"--prefix={prefix}", *options, f"python={PYTHON}", cwd=ROOT, **variables)
 
 
 def _mirror() -> str:

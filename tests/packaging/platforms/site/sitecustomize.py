@@ -140,9 +140,8 @@ def _emulate(system: str) -> None:
     vars(tempfile).update(_O_TMPFILE_WORKS=False)
     {"darwin": _emulate_darwin}[system]()
     _remove(_LINUX_ONLY)
-    if hasattr(os, "process_cpu_count"):
-        # Thread pools call it since Python 3.13, and Linux's version needs `sched_getaffinity`.
-        vars(os).update(process_cpu_count=os.cpu_count)
+    # Thread pools call it, and Linux's version needs `sched_getaffinity`.
+    vars(os).update(process_cpu_count=os.cpu_count)
     sys.addaudithook(_hide_linux_files)
     sys.meta_path.insert(0, _SystemImporter(system))
 

@@ -1,1 +1,1 @@
-"""Tests that run on Windows, or under Wine. They need only raftkv and pytest."""
+"""Tests that run on Windows. They need only raftkv and pytest."""

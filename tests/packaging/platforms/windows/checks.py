@@ -1,7 +1,4 @@
-"""What raftkv promises on Windows. Run `python -P -m pytest tests/packaging/platforms/windows` there.
-
-`test_windows.py` runs the same under Wine.
-"""
+"""What raftkv promises on Windows. Run `python -P -m pytest tests/packaging/platforms/windows` there."""
 
 import contextlib
 import ctypes
@@ -36,14 +33,13 @@ BINARY = b"\xff\r\n\x1a\n"
 """Bytes that text mode would change."""
 LONG_TIMEOUTS = ("--dial-timeout=120s", "--command-timeout=120s")
 SIGNALLED = """
-import os, pathlib, runpy, signal, sys, threading, time
+import pathlib, runpy, signal, sys, threading, time
 
 def wait(directory):
     while not (found := list(directory.glob("SIG*"))):
         time.sleep(0.01)
     signal.raise_signal(signal.Signals[found[0].name])
 
-signal.signal(signal.SIGABRT, lambda *_: os.kill(os.getpid(), 9))
 threading.Thread(target=wait, args=[pathlib.Path(sys.argv.pop(1))], daemon=True).start()
 runpy.run_module(sys.argv.pop(1), run_name="__main__")
 """
@@ -83,18 +79,8 @@ class Running:
         (self._directory / name).touch()
         return self.process.wait(BOUND_SECONDS)
 
-    def crash(self) -> None:
-        """End the process with TerminateProcess, which runs no cleanup, so that another one can take its ports.
-
-        If a process is killed during a `select` that returns at once, Wine 10's server may keep its sockets listening.
-        So there, the main thread makes the call itself, in a signal handler, which never runs inside `select`.
-        """
-        if hasattr(ctypes.CDLL("ntdll"), "wine_get_version"):
-            assert self.signal("SIGABRT") == 9
-        else:
-            self.kill()
-
     def kill(self) -> None:
+        """End the process with TerminateProcess, which runs no cleanup."""
         self.process.kill()
         self.process.wait()
 
@@ -199,8 +185,7 @@ def test_a_rename_waits_for_another_reader(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path) -> None:
-    # `test_windows.py` opens this directory on Linux.
-    data, endpoint = tmp_path.parent / "killed", f"127.0.0.1:{address.ports.client}"
+    data, endpoint = tmp_path / "data", f"127.0.0.1:{address.ports.client}"
     command = ("raftkv", f"--data-dir={data}", *address.flags(), "--snapshot-count=20", "--snapshot-catchup-entries=1")
     member = start(*command)
     member.expect("(?s)durability on Windows is unproven.*clients on")
@@ -220,16 +205,15 @@ def test_a_member_keeps_its_data(start: Start, address: Address, tmp_path: Path)
         Path("saved.db").write_text("an older snapshot")
         raftctl(f"--endpoints={endpoint}", "snapshot", "save", "saved.db")
         client.put("last", "write")
-        member.crash()
+        member.kill()
 
     member = start(*command)
     member.expect("clients on")
     with Client(endpoint, timeout=BOUND_SECONDS) as client:
         assert contents(client) == {"large": large, "small": BINARY, "last": b"write"}
         client.put("after", "the restart")
-        data.with_suffix(".hash").write_text(str(client.admin.hash_keys().hash))
         assert b"os_fd_limit 512" in fetch(f"http://{endpoint}/metrics")
-        member.crash()
+        member.kill()
 
     assert b"after" in python("-m", "raftkv", "wal", "dump", str(data))
     raftctl("snapshot", "salvage", str(data), "salvaged.db")
@@ -247,7 +231,7 @@ def test_a_member_starts_below_a_folder_that_it_cannot_sync(tmp_path: Path) -> N
     if sys.platform == "win32":
         kernel = ctypes.WinDLL("kernel32")
         kernel.CreateFileW.restype = ctypes.c_void_p
-        # Wine does not enforce access lists for root. A handle that admits only readers causes the same exception.
+        # A handle that admits only readers causes the same exception as an access list.
         (parent := tmp_path / "Users").mkdir()
         share_read, open_existing, open_directory = 1, 3, 1 << 25
         handle = kernel.CreateFileW(str(parent), 1, share_read, None, open_existing, open_directory, None)
@@ -319,7 +303,6 @@ def test_the_host_works_in_a_virtual_environment_and_ends_with_its_parent(tmp_pa
     command = [str(tmp_path / "venv/Scripts/python.exe"), "-c", HOSTING]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as parent:
         assert parent.stdout is not None
-        # Watch the process, not its port: Wine may keep that open, as `Running.crash` explains.
         with watched(int(parent.stdout.readline())) as has_ended:
             assert not has_ended()
             parent.communicate(timeout=BOUND_SECONDS)
