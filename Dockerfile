@@ -1,16 +1,15 @@
 # docker build -t raftkv .
-# The base image can be any Debian with Python 3.11 or later and its venv module, for example if no registry is reachable:
+# The base image can be any Debian with Python 3.15, its header files and its venv module, for example if no registry is reachable:
 #   docker build -t raftkv --build-arg BASE_IMAGE=my-debian-with-python .
-# Other systems must include a C compiler and Python's header files, or use plain Python: --build-arg RAFTKV_PURE=1.
-# With musl, they must also include Rust, or do without encrypted backups: --build-arg RAFTKV_AGE=0.
+# Other systems must also include a C compiler, or use plain Python: --build-arg RAFTKV_PURE=1.
+# With musl, they need Rust too, or do without encrypted backups: --build-arg RAFTKV_AGE=0.
 ARG BASE_IMAGE=python:3.15-slim
 
 FROM ${BASE_IMAGE} AS build
 ARG RAFTKV_PURE=
 ARG RAFTKV_AGE=1
-# The official Python images include the header files. Debian's own Python has them in a separate package.
 RUN [ "$RAFTKV_PURE" = 1 ] || ! command -v apt-get || { apt-get update \
- && apt-get install --yes --no-install-recommends gcc libc6-dev $([ ! -e /usr/bin/python3 ] || echo libpython3-dev); }
+ && apt-get install --yes --no-install-recommends gcc libc6-dev; }
 WORKDIR /src
 COPY requirements/age.lock requirements/build.lock requirements/run.lock requirements/
 # One pip fills both environments. Only the second needs bytecode, because containers may be read-only.

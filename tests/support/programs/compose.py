@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.paths import ROOT
+from tests.support.programs.foreign import PYTHON, cached, install_python
 
 DEFAULT_BASE = "python:3.15-slim"
 DEBIAN = "http://deb.debian.org/debian"
@@ -95,22 +96,23 @@ def engine() -> Iterator[dict[str, str]]:
 
 
 def root_file_system() -> Path:
-    """Return a tar file with Debian, Python and the CA certificates of this machine. It is created once per machine."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "raftkv"
-    ready = cache / "bookworm-python.tar"
-    if not ready.exists():
-        cache.mkdir(parents=True, exist_ok=True)
-        with tempfile.TemporaryDirectory(dir=cache) as scratch:
-            root, unfinished = Path(scratch, "root"), Path(scratch, "tar")
-            include = "--include=python3,python3-venv,ca-certificates"
-            # Without this option, dpkg syncs every file of this temporary directory.
-            unsynced = "--dpkgopt=force-unsafe-io"
-            run("mmdebstrap", "--variant=minbase", include, unsynced, "bookworm", str(root), DEBIAN, seconds=600.0)
-            if CERTIFICATES.exists():
-                shutil.copyfile(CERTIFICATES, root / CERTIFICATES.relative_to("/"))
-            run("tar", "-C", str(root), "-cf", str(unfinished), ".")
-            unfinished.rename(ready)
-    return ready
+    """Return a tar file with Debian, conda-forge's Python and the CA certificates of this machine.
+
+    It is created once per machine.
+    """
+
+    def pack(directory: Path) -> None:
+        root, prefix = directory / "root", directory / "root/opt/python"
+        # Without this option, dpkg syncs every file of this temporary directory.
+        run("mmdebstrap", "--variant=apt", "--dpkgopt=force-unsafe-io", "bookworm", str(root), DEBIAN, seconds=600.0)
+        install_python(prefix, "--relocate-prefix=/opt/python")
+        (root / "usr/local/bin/python3").symlink_to("/opt/python/bin/python3")
+        if CERTIFICATES.exists():
+            shutil.copyfile(CERTIFICATES, prefix / "ssl/cacert.pem")
+        run("tar", "-C", str(root), "-cf", str(directory / "root.tar"), ".")
+        run("rm", "-rf", "--one-file-system", str(root))
+
+    return cached("bookworm-python", PYTHON, pack) / "root.tar"
 
 
 def base_image(env: Mapping[str, str]) -> str:
