@@ -9,14 +9,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.packaging.deploy.units import PYTHON, RUNBOOK, SYSTEMD, Server, block, download_wheels
+from tests.packaging.deploy.units import RUNBOOK, SYSTEMD, Server, block, download_packages
 from tests.support.machines import cgroups_of, host_state, private_network
 from tests.support.nodes.writer import writing
 
 pytestmark = [
     pytest.mark.soak,
     pytest.mark.timeout(1800),
-    pytest.mark.skipif(not (SYSTEMD.exists() and PYTHON.exists()), reason="systemd or its python3 is not installed"),
+    pytest.mark.skipif(not SYSTEMD.exists(), reason="systemd is not installed"),
 ]
 RAFTCTL = "raftctl --credentials root"
 APPLICATION = """
@@ -135,7 +135,8 @@ def memory_max_is_noticed(servers: Sequence[Server]) -> None:
     fetch = (
         f"import urllib.request as r; print(r.urlopen('http://{server.machine.address}:2381/metrics').read().decode())"
     )
-    (limit,) = re.findall(r"^raftkv_memory_limit_bytes (.*)", server.machine.run(PYTHON, "-c", fetch), re.MULTILINE)
+    metrics = server.machine.run("/opt/raftkv/bin/python", "-c", fetch)
+    (limit,) = re.findall(r"^raftkv_memory_limit_bytes (.*)", metrics, re.MULTILINE)
     assert float(limit) == int(server.show()["MemoryMax"])
 
 
@@ -212,10 +213,10 @@ def reconcile_removes_a_running_member(servers: Sequence[Server]) -> None:
 
 def test_a_cluster_under_systemd(tmp_path: Path) -> None:
     before = host_state()
-    wheels = download_wheels(tmp_path / "wheels")
+    packages = download_packages(tmp_path / "packages")
     with private_network(tmp_path / "network") as network:
         # On a host with cgroup v1, only that hierarchy has the memory controller.
-        five = [Server(network, f"n{number}", wheels, unified=number != 3) for number in range(1, 6)]
+        five = [Server(network, f"n{number}", packages, unified=number != 3) for number in range(1, 6)]
         three = five[:3]
         form_the_cluster(three)
         root = five[0].folders / "users/root"
@@ -243,9 +244,9 @@ def test_a_cluster_under_systemd(tmp_path: Path) -> None:
 
 
 def test_the_runbook_returns_to_a_superseded_side(tmp_path: Path) -> None:
-    wheels = download_wheels(tmp_path / "wheels")
+    packages = download_packages(tmp_path / "packages")
     with private_network(tmp_path / "network") as network:
-        servers = forced, *old = [Server(network, f"n{number}", wheels, unified=True) for number in (1, 2, 3)]
+        servers = forced, *old = [Server(network, f"n{number}", packages, unified=True) for number in (1, 2, 3)]
         form_the_cluster(servers)
         forced.shell("systemctl stop raftkv")
         old[0].shell(f"{RAFTCTL} --endpoints {old[0].client_url} put old-side ''")

@@ -10,10 +10,10 @@ from pathlib import Path
 from raftkv.testing import until
 from tests.support.machines import Network
 from tests.support.paths import ROOT
+from tests.support.programs.foreign import install_python, micromamba
 from tests.support.programs.installation import PIP, pins, run
 
 SYSTEMD = Path("/lib/systemd/systemd")
-PYTHON = Path("/usr/bin/python3")
 GUIDE = (ROOT / "docs/cluster.md").read_text()
 RUNBOOK = (ROOT / "docs/runbook.md").read_text()
 SETTINGS = "/etc/raftkv/raftkv.env"
@@ -36,24 +36,26 @@ def block(containing: str, page: str = GUIDE) -> str:
     return str(found)
 
 
-def download_wheels(directory: Path) -> Path:
-    """Download what `pip install .` needs, because the machines cannot reach an index. Return `directory`."""
+def download_packages(directory: Path) -> Path:
+    """Gather what the guide installs, because the machines cannot reach an index. Return `directory`."""
     to_build = tomllib.loads((ROOT / "pyproject.toml").read_text())["build-system"]["requires"]
     directory.mkdir()
-    run(*PIP, "--python", PYTHON, "download", "--quiet", *pins("run"), *to_build, cwd=directory)
+    run(*PIP, "download", "--quiet", *pins("run"), *to_build, cwd=directory)
+    shutil.copy(micromamba(), directory / "micromamba")
+    install_python(directory / "unused", "--download-only", CONDA_PKGS_DIRS=str(directory / "conda"))
     return directory
 
 
 class Server:
     """A machine for the member with the same name."""
 
-    def __init__(self, network: Network, name: str, wheels: Path, *, unified: bool) -> None:
+    def __init__(self, network: Network, name: str, packages: Path, *, unified: bool) -> None:
         """Prepare the disk. `unified` gives systemd cgroup v2, and otherwise the hierarchies that the host has."""
         self.name = name
-        self.machine = network.machine(name, shared=[wheels], unified=unified)
+        self.machine = network.machine(name, shared=[packages], unified=unified)
         self.client_url = f"https://{self.machine.address}:2379"
         self.peer_url = f"https://{self.machine.address}:2380"
-        self._wheels = wheels
+        self._packages = packages
         disk = self.machine.disk
         for directory in ("etc/systemd/system", "var/log/journal"):
             (disk / directory).mkdir(parents=True)
@@ -81,27 +83,23 @@ class Server:
 
     def shell(self, script: str) -> str:
         """Run commands as root in the clone, and return their output."""
-        pip = ("PIP_NO_INDEX=1", f"PIP_FIND_LINKS={self._wheels}", "RAFTKV_PURE=1")
-        clean = (
-            "env",
-            "-i",
-            "-C",
-            "/root/raftkv",
-            "PATH=/usr/sbin:/usr/bin:/opt/raftkv/bin",
-            "RAFTCTL_COMMAND_TIMEOUT=1m",
-            *pip,
-        )
-        return self.machine.run(*clean, "sh", "-ec", script)
+        pip = ("PIP_NO_INDEX=1", f"PIP_FIND_LINKS={self._packages}", "RAFTKV_PURE=1")
+        conda = ("MAMBA_OFFLINE=true", "CONDA_PKGS_DIRS=/root/conda")
+        path = f"PATH=/usr/sbin:/usr/bin:/opt/raftkv/bin:{self._packages}"
+        variables = (path, "HOME=/root", "RAFTCTL_COMMAND_TIMEOUT=1m", *pip, *conda)
+        return self.machine.run("env", "-i", "-C", "/root/raftkv", *variables, "sh", "-ec", script)
 
     def install(self, like: Server | None = None) -> None:
         """Install raftkv, with a metrics port.
 
-        To save time, /opt/raftkv can be copied from the machine `like` instead of being built again.
+        To save time, /opt can be copied from the machine `like` instead of being built again.
         """
         commands = block("useradd").splitlines()
-        if like is not None:
+        if like is None:
+            self.machine.run("cp", "--archive", self._packages / "conda", "/root")
+        else:
             subprocess.run(["cp", "--archive", like.machine.disk / "opt", self.machine.disk], check=True)
-            commands = [one for one in commands if "/opt/raftkv" not in one]
+            commands = [one for one in commands if "/opt/" not in one]
         self.shell("\n".join(commands))
         self.configure(f"RAFTKV_LISTEN_METRICS_URLS=http://{self.machine.address}:2381")
 
