@@ -1,4 +1,4 @@
-"""Runs Go. By default, all commands use the same toolchain and flags, so they share Go's build cache."""
+"""Runs Go. All builds use the same toolchain and `BUILD_FLAGS`, so they share Go's build cache."""
 
 import os
 import subprocess
@@ -6,9 +6,9 @@ from pathlib import Path
 
 TOOLCHAIN = "go1.27.5"
 """Kubernetes 1.38 needs Go 1.27. Go 1.21 and later download this version if they differ from it."""
-BUILD_FLAGS = ("-gcflags=all=-l -dwarf=false", "-ldflags=-s -w")
-"""No inlining and no debug information, because the programs are built for longer than they run."""
-FAST_COMPILER = {"GOGC": "400"}
+BUILD_FLAGS = ("-gcflags=all=-dwarf=false", "-ldflags=-s -w")
+"""No debug information, which takes a tenth of a build. The code is optimized, because benchmarks compare with it."""
+_FAST_COMPILER = {"GOGC": "400"}
 """Environment that makes the compiler collect garbage less often. Programs of `go run` and `go test` inherit it."""
 
 
@@ -22,7 +22,7 @@ def go(*arguments: str, cwd: Path | None = None, **environment: str) -> str:
     Raises:
         GoError: the command fails.
     """
-    environment = {**FAST_COMPILER, **os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
+    environment = {**_FAST_COMPILER, **os.environ, "GOTOOLCHAIN": TOOLCHAIN, "CGO_ENABLED": "0", **environment}
     try:
         done = subprocess.run(["go", *arguments], cwd=cwd, env=environment, capture_output=True, text=True, check=False)
     except FileNotFoundError:

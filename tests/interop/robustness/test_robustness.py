@@ -33,7 +33,7 @@ PLANTED_RUNS = 6
 def _checker() -> None:
     """Build the checker. Only a missing Go or a failed download skips the tests."""
     try:
-        go("mod", "download", cwd=runs.SOURCES, GOTOOLCHAIN="")
+        go("mod", "download", cwd=runs.SOURCES)
     except GoError as error:
         pytest.skip(f"etcd's robustness checks cannot be downloaded: {error}")
     build_program(runs.SOURCES)

@@ -8,14 +8,13 @@ import fcntl
 import hashlib
 import os
 import shutil
-import subprocess
 import sys
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
 from functools import cache
 from pathlib import Path
 
-from scripts.go import FAST_COMPILER, go
+from scripts.go import BUILD_FLAGS, GoError, go
 
 VERSION = "v3.7.5"
 MODULES = {"etcd": "server", "etcdctl": "etcdctl", "etcdutl": "etcdutl"}
@@ -40,8 +39,8 @@ def missing() -> str:
         with _build_lock():
             if not DIRECTORY.exists():
                 build()
-    except subprocess.CalledProcessError as error:
-        return f"cannot build etcd {VERSION}: {error.stderr.strip()}"
+    except GoError as error:
+        return f"cannot build etcd {VERSION}: {error}"
     return ""
 
 
@@ -58,19 +57,25 @@ def _build_lock() -> Iterator[None]:
             fcntl.flock(lock, fcntl.LOCK_UN)
 
 
-def build(version: str = VERSION, target: Path = DIRECTORY, programs: Iterable[str] = MODULES) -> None:
-    """Build programs of etcd with Go, into the new directory `target`. No other process may do so at the same time."""
+def build(version: str = VERSION, target: Path = DIRECTORY, programs: Collection[str] = MODULES) -> None:
+    """Build programs of etcd with Go, into the new directory `target`. No other process may do so at the same time.
+
+    Raises:
+        GoError: a download or the build failed.
+    """
     CACHE.mkdir(parents=True, exist_ok=True)
     print(f"building etcd {version} in {target}; this takes about two minutes …", file=sys.stderr)
-    packages = {name: f"go.etcd.io/etcd/{MODULES[name]}/v3" for name in programs}
-    with tempfile.TemporaryDirectory(dir=CACHE) as directory:
-        commands = [["mod", "init", "tests"], ["get", *(f"{package}@{version}" for package in packages.values())]]
-        commands += [["build", "-o", f"bin/{name}", package] for name, package in packages.items()]
-        environment = {**FAST_COMPILER, **os.environ}
-        for command in commands:
-            subprocess.run(["go", *command], cwd=directory, env=environment, capture_output=True, text=True, check=True)
+    packages = [f"go.etcd.io/etcd/{MODULES[name]}/v3" for name in programs]
+    with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
+        module, built = Path(scratch), Path(scratch, "bin")
+        go("mod", "init", "tests", cwd=module)
+        go("get", *(f"{package}@{version}" for package in packages), cwd=module)
+        # One command keeps all cores busy while it links. It names each program after its module.
+        go("build", *BUILD_FLAGS, "-o", f"{built}/", *packages, cwd=module)
+        for name in programs:
+            (built / MODULES[name]).rename(built / name)
         # All programs appear at once.
-        Path(directory, "bin").rename(target)
+        built.rename(target)
 
 
 @cache
@@ -86,8 +91,6 @@ def build_program(sources: Path) -> Path:
         with _build_lock(), tempfile.TemporaryDirectory(dir=CACHE) as scratch:
             if built.exists():
                 return built
-            # The settings with which etcd is built: the code is optimised, and most of it is in Go's build cache.
-            settings = {name: os.environ.get(name, "") for name in ("GOTOOLCHAIN", "CGO_ENABLED")}
-            go("build", "-o", f"{scratch}/program", ".", cwd=sources, **settings)
+            go("build", *BUILD_FLAGS, "-o", f"{scratch}/program", ".", cwd=sources)
             Path(scratch, "program").rename(built)
     return built
