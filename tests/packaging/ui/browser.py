@@ -20,10 +20,13 @@ from playwright.sync_api import Browser, Error, Locator, Page, Route, expect, sy
 
 from raftkv.client import Client, Put
 from tests.support.paths import ROOT
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import LONG_TIMEOUTS, environment
 
-CHROMIUM = next(filter(None, map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))), None)
-MISSING = "Chromium is not installed: install it, for example with apt-get install chromium"
+_PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
+"""The headless shell has Chromium's engine without its windows, and needs about half the processor time."""
+CHROMIUM = next(filter(None, map(shutil.which, _PROGRAMS)), None)
+MISSING = "Chromium is not installed: install it, for example with apt-get install chromium-headless-shell"
 BOUND_MS = 120_000
 OBJECTS = {
     one["key"]: base64.b64decode(one["value"])
@@ -90,6 +93,10 @@ def tab(browser: Browser, width: int = 1000, height: int = 800, **options: Any) 
     assert not problems, problems
 
 
+_static_files: dict[str, dict[str, Any]] = {}
+"""Responses by URL, which has the token of its server. Each page loads about thirty of these files."""
+
+
 def relay_requests(page: Page) -> None:
     """Let Playwright send the page's requests, except for WebSockets, which reconnect by themselves.
 
@@ -102,7 +109,13 @@ def relay_requests(page: Page) -> None:
         headers = route.request.headers | {"connection": "close"}
         # The tab or the server may be closed meanwhile.
         with contextlib.suppress(Error):
-            route.fulfill(response=route.fetch(timeout=0, headers=headers))
+            if (url := route.request.url) in _static_files:
+                route.fulfill(**_static_files[url])
+                return
+            response = route.fetch(timeout=0, headers=headers)
+            if response.ok and url.endswith((".js", ".css")):
+                _static_files[url] = {"headers": response.headers, "body": response.body()}
+            route.fulfill(response=response)
 
     page.route(re.compile("^http:"), relay)
 
@@ -110,7 +123,8 @@ def relay_requests(page: Page) -> None:
 @contextlib.contextmanager
 def serving(*command: str, **variables: str) -> Iterator[str]:
     """Run a command and yield the URL that it prints. It must then stop cleanly."""
-    arguments = [sys.executable, "-m", *command, *([] if "BROWSER" in variables else ["--no-browser"])]
+    program = [stand_in.raftctl()] if command[0] == "raftctl" else [sys.executable, "-m", command[0]]
+    arguments = [*program, *command[1:], *([] if "BROWSER" in variables else ["--no-browser"])]
     with subprocess.Popen(arguments, stdout=subprocess.PIPE, text=True, env=environment(**variables)) as process:
         try:
             assert process.stdout is not None

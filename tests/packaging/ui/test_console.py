@@ -16,7 +16,6 @@ from tests.support.builders.restoring import restored
 from tests.support.certificates import Authority
 from tests.support.folders import sole_member
 from tests.support.programs.processes import cluster
-from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
 from tests.support.programs.servers import SLOW_KINDS, serve_tls
 
 # For tests of the page's own logic, one kind of server is enough.
@@ -25,7 +24,7 @@ both_servers = pytest.mark.parametrize("kind", SLOW_KINDS)
 
 
 @both_servers
-def test_the_overview_shows_health_and_rates(page: Page, client: Client, url: str) -> None:
+def test_the_overview_shows_health_and_rates_in_the_colours_of_the_system(page: Page, client: Client, url: str) -> None:
     client.put("a", "1")
     status = client.admin.status()
     page.goto(url)
@@ -37,6 +36,9 @@ def test_the_overview_shows_health_and_rates(page: Page, client: Client, url: st
     while figure(page, "Put").inner_text() == "0":
         client.put("a", "2")
     check_usable(page)
+    for scheme, pattern in (("dark", r"rgb\(\d\d,"), ("light", r"rgb\(2\d\d,")):
+        page.emulate_media(color_scheme=scheme)
+        expect(page.locator("body")).to_have_css("background-color", re.compile(pattern))
 
 
 @one_server
@@ -53,8 +55,19 @@ def test_keys_and_values_are_never_html(page: Page, client: Client, url: str) ->
         page.evaluate("document.body.innerHTML = '<b>'")
 
 
+def check_remedy_for_no_space(doctor: Page) -> None:
+    expect(figure(doctor, "Working voters")).to_have_text("1 of 1")
+    # On a busy machine, a finding about a slow disk may follow, with commands of its own.
+    finding = doctor.get_by_role("article").first
+    expect(finding).to_contain_text("the whole cluster refuses puts")
+    expect(finding.get_by_role("code").last).to_have_text(re.compile(r"^raftctl --endpoints=\S+ alarm disarm$"))
+    check_usable(doctor)
+
+
 @both_servers
-def test_overview_and_doctor_rate_an_alarm_alike(page: Page, client: Client, url: str) -> None:
+def test_overview_and_doctor_rate_an_alarm_alike_and_the_doctor_has_a_remedy(
+    page: Page, client: Client, url: str, kind: str
+) -> None:
     doctor = page.context.new_page()
     relay_requests(doctor)
     for alarm, summary in (("NOSPACE", "the whole cluster"), ("CORRUPT", "The data of m0 differs")):
@@ -67,6 +80,8 @@ def test_overview_and_doctor_rate_an_alarm_alike(page: Page, client: Client, url
             for tab, label in ((page, "Health"), (doctor, "Diagnosis")):
                 expect(figure(tab, label)).to_have_text("Critical")
                 expect(tab.get_by_role("main")).to_contain_text(summary)
+            if (kind, alarm) == ("raftkv", "NOSPACE"):
+                check_remedy_for_no_space(doctor)
         finally:
             client.admin.disarm()
     expect(figure(page, "Health")).to_have_text("Healthy")
@@ -128,30 +143,20 @@ def test_every_page_fits_a_narrow_window(page: Page, client: Client, url: str) -
             assert page.locator(".card, nav").evaluate_all(scrolls) == []
 
 
-@one_server
-def test_the_colours_follow_the_system(page: Page, url: str) -> None:
-    page.goto(url)
-    for scheme, pattern in (("dark", r"rgb\(\d\d,"), ("light", r"rgb\(2\d\d,")):
-        page.emulate_media(color_scheme=scheme)
-        expect(page.locator("body")).to_have_css("background-color", re.compile(pattern))
-
-
 def test_tls_and_authentication(page: Page, tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     certificate, key = authority.issue("client")
     tls = ("--cacert", str(authority.file), "--cert", str(certificate), "--key", str(key))
     with serve_tls(tmp_path / "server", authority) as endpoint:
-        for command in (
-            "put app/a 1",
-            "put secret 1",
-            "user add root:s3cret",
-            "user add ann:s3cret",
-            "role add reader",
-            "role grant-permission reader read app/ --prefix",
-            "user grant-role ann reader",
-            "auth enable",
-        ):
-            assert raftctl("--endpoints", endpoint, *tls, *LONG_TIMEOUTS, *command.split()).status == 0
+        trust = ClientTls(ca=authority.file, certificate=certificate, key=key)
+        with Client(endpoint, tls=trust, timeout=60, dial_timeout=30) as client:
+            put_all(client, [("app/a", b"1"), ("secret", b"1")])
+            client.auth.add_role("reader")
+            client.auth.grant_permission("reader", "read", prefix="app/")
+            for user, role in (("root", "root"), ("ann", "reader")):
+                client.auth.add_user(user, "s3cret")
+                client.auth.grant_role(user, role)
+            client.auth.enable()
         with console(endpoint, *tls, "--user", "root:s3cret") as url:
             page.goto(url)
             expect(figure(page, "Put")).to_have_text("0")
@@ -206,22 +211,6 @@ def test_the_overview_shows_a_failing_backup_and_certificates_that_expire(page: 
         expect_card("Certificates", "Expired", "bad")
         expect(named(page, "group", "Certificates")).to_contain_text("The client CA of m0 expired on")
         expect_card("Backup", "Current", "good")
-
-
-@one_server
-def test_the_doctor_shows_a_problem_with_its_remedy(page: Page, client: Client, url: str) -> None:
-    client.admin.raise_alarm(client.admin.status().member_id, "NOSPACE")
-    try:
-        page.goto(url + "#doctor")
-        expect(figure(page, "Diagnosis")).to_have_text("Critical")
-        expect(figure(page, "Working voters")).to_have_text("1 of 1")
-        # On a busy machine, a finding about a slow disk may follow, with commands of its own.
-        finding = page.get_by_role("article").first
-        expect(finding).to_contain_text("the whole cluster refuses puts")
-        expect(finding.get_by_role("code").last).to_have_text(re.compile(r"^raftctl --endpoints=\S+ alarm disarm$"))
-        check_usable(page)
-    finally:
-        client.admin.disarm()
 
 
 @one_server

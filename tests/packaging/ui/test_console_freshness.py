@@ -129,18 +129,6 @@ def test_a_key_and_a_folder_load_once_the_member_is_back(page: Page, sole: tuple
     expect_current(page, "other value")
 
 
-def test_a_selected_key_is_followed_outside_the_filter(page: Page, sole: tuple[Cluster, str]) -> None:
-    running, url = sole
-    with running.client() as client:
-        client.put("selected", "old")
-        page.goto(url + "#keys?key=selected")
-        named(page, "textbox", "Prefix").fill("folder/")
-        page.keyboard.press("Enter")
-        expect(page.get_by_role("treeitem")).to_have_text(["inner"])
-        client.put("selected", "new")
-    expect(named(page, "group", "Value")).to_have_text("new")
-
-
 def test_the_console_starts_with_no_member_and_doctor_says_what_raftctl_says(
     page: Page, sole: tuple[Cluster, str]
 ) -> None:

@@ -18,8 +18,9 @@ from tests.packaging.ui.browser import DEPLOYMENT, OBJECTS, check_usable, consol
 from tests.packaging.ui.keys_page import changed_lines, discard, edit, open_last_change, refused, save, search
 from tests.support.builders import registry
 from tests.support.programs.processes import cluster
-from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import SLOW_KINDS, serve
+from tests.support.programs.zygote import raftctl
 
 # For tests of the page's own logic, one kind of server is enough.
 one_server = pytest.mark.parametrize("kind", ["raftkv"])
@@ -84,14 +85,9 @@ def test_a_typed_url_opens_the_key_that_it_spells_and_survives_a_reload(page: Pa
     page.goto(f"{url}#space?prefix=süd/")
     named(page, "link", "süd/é").click()
     expect(named(page, "group", "Value")).to_have_text("value of süd/é")
-
-
-@one_server
-def test_a_url_opens_a_very_long_key(page: Page, client: Client, url: str) -> None:
-    key = "k" * 200_000
-    client.put(key, "found")
-    page.goto(f"{url}#keys?key={key}")
-    expect(named(page, "group", "Value")).to_have_text("found")
+    client.put(long := "k" * 200_000, "value of a long key")
+    page.goto(f"{url}#keys?key={long}")
+    expect(named(page, "group", "Value")).to_have_text("value of a long key")
 
 
 @one_server

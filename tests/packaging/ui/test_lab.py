@@ -29,7 +29,8 @@ from tests.packaging.ui.lab import (
     state,
 )
 from tests.support.paths import ROOT
-from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.zygote import raftctl
 
 
 @pytest.fixture(scope="module")
@@ -168,10 +169,6 @@ def test_faults_of_a_member(page: Page, url: str) -> None:
     press(page, "Remove", 409)
     expect(page.get_by_role("alert")).to_have_text("The lab runs 3 to 5 members.")
     select(page, "m1")
-    press(page, "Full disk")
-    wait_for_event(url, error="etcdserver: mvcc: database space exceeded")
-    press(page, "End full disk m1")
-    expect(page.get_by_text("No faults.")).to_be_visible()
     for label, role in (("Pause", "paused"), ("Kill", "down")):
         press(page, label)
         expect(page.get_by_role("button", name=f"m1: {role}")).to_be_visible()
@@ -190,7 +187,9 @@ def test_problems_that_the_lab_has_not_caused_are_shown_and_healed(page: Page, u
     """A member clears its own alarm after a full disk. *Heal all* must not expect it to clear that of a client too."""
     page.goto(url)
     faults = named(page, "group", "Faults")
-    call(url, "act", action="full_disk", member="m1")
+    select(page, "m1")
+    press(page, "Full disk")
+    wait_for_event(url, error="etcdserver: mvcc: database space exceeded")
     expect(faults).to_contain_text("NOSPACE alarm of m1")
     press(page, "End full disk m1")
     expect(faults).to_contain_text("No faults.")

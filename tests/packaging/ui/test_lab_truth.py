@@ -21,8 +21,9 @@ from raftkv.lab.tour import SCENES
 from raftkv.testing import until
 from tests.packaging.ui.browser import figure, named, relay_requests, serving, tab
 from tests.packaging.ui.lab import call, endpoints_of, fetch_events, having, latest, play, press, select, state
-from tests.packaging.ui.small_lab import ENDLESS, PAGE_RECEIPTS
-from tests.support.programs.raftctl import LONG_TIMEOUTS, raftctl
+from tests.packaging.ui.small_lab import ENDLESS, HELD, PAGE_RECEIPTS
+from tests.support.programs.raftctl import LONG_TIMEOUTS
+from tests.support.programs.zygote import raftctl
 
 MEMBERSHIP = next(scene for scene in SCENES if scene.title == "A membership change")
 MEMBERS = ("m0", "m1", "m2")
@@ -60,8 +61,9 @@ def shared(browser: Browser) -> Iterator[Shared]:
 
 
 @pytest.fixture
-def spoils_lab(shared: Shared) -> Iterator[None]:
-    """For a test whose changes cannot be undone. The next test gets a new lab."""
+def own_lab(shared: Shared) -> Iterator[None]:
+    """A new lab for a test whose changes cannot be undone."""
+    shared.close()
     yield
     shared.close()
 
@@ -246,6 +248,24 @@ def test_an_action_is_refused_rather_than_queued(page: Page, url: str) -> None:
     assert latest(url, "cluster")["faults"] == []
 
 
+def test_a_scene_is_cancelled(page: Page, url: str) -> None:
+    """A scene of the tour may end before the click arrives, so this one waits for it."""
+    scenes = named(page, "navigation", "Scenes")
+    scenes.get_by_role("button", name=HELD.title).click()
+    press(page, "Stop traffic")
+    named(page, "button", HELD.action).click()
+    expect(page.locator(".steps .seen")).to_have_count(1)
+    assert latest(url, "cluster")["faults"]
+    expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "true")
+    named(page, "button", "Cancel").click()
+    expect(page.get_by_text("(cancelled)")).to_be_visible()
+    expect(named(page, "button", "Start traffic")).to_have_attribute("aria-disabled", "false")
+    assert len(latest(url, "scene")["observed"]) == 1
+    until(lambda: not latest(url, "cluster")["faults"], "the scene has ended its faults", pause=0.3)
+    press(page, "Start traffic")
+    scenes.get_by_role("button", name=SCENES[0].title).click()
+
+
 def test_actions_name_authentication_as_their_obstacle(page: Page, url: str, endpoints: str) -> None:
     flags = ("--endpoints", endpoints, *LONG_TIMEOUTS)
     assert raftctl(*flags, "user", "add", "root:s3cret").status == 0
@@ -295,8 +315,17 @@ def test_actions_name_a_foreign_member_as_their_obstacle(page: Page, url: str, e
     call(url, "act", action="remove", member=latest(url, "cluster")["members"][-1])
 
 
-@pytest.mark.usefixtures("spoils_lab")
-def test_a_scene_shows_its_moments_and_keeps_its_ticks(page: Page, url: str, server: int) -> None:
+@pytest.mark.usefixtures("own_lab")
+def test_the_page_stays_true_while_its_data_its_history_and_its_server_are_lost(
+    page: Page, url: str, endpoints: str, server: int
+) -> None:
+    """The lab is new, because its audit returns to the oldest write less often the longer it runs."""
+    check_that_a_scene_keeps_its_ticks(page, url, server)
+    check_that_the_oldest_write_is_audited(page, url, endpoints)
+    check_that_no_verdict_outlasts_the_server(page, server)
+
+
+def check_that_a_scene_keeps_its_ticks(page: Page, url: str, server: int) -> None:
     play(page, MEMBERSHIP)
     page.locator(".steps button").first.click()
     expect(page.locator(".member")).to_have_count(4)
@@ -318,8 +347,7 @@ def test_a_scene_shows_its_moments_and_keeps_its_ticks(page: Page, url: str, ser
         expect(named(page, "button", "Replay")).to_have_count(0)
 
 
-@pytest.mark.usefixtures("spoils_lab")
-def test_the_oldest_write_is_still_checked(page: Page, url: str, endpoints: str) -> None:
+def check_that_the_oldest_write_is_audited(page: Page, url: str, endpoints: str) -> None:
     until(lambda: latest(url, "checks")["writes"] > 2 * PAGE_RECEIPTS, "several pages of writes exist", pause=0.3)
     expect(figure(page, "Lost writes")).to_have_text("0")
     with Client(endpoints, timeout=60) as client:
@@ -328,8 +356,7 @@ def test_the_oldest_write_is_still_checked(page: Page, url: str, endpoints: str)
     expect(figure(page, "Lost writes")).to_have_class("bad")
 
 
-@pytest.mark.usefixtures("spoils_lab")
-def test_without_its_server_the_page_gives_no_verdict(page: Page, server: int) -> None:
+def check_that_no_verdict_outlasts_the_server(page: Page, server: int) -> None:
     def check_stale(cause: str) -> None:
         expect(page.get_by_role("alert")).to_contain_text(re.compile(rf"the state of \d+ s ago.*{cause}"))
         for verdict in (page.get_by_role("status"), figure(page, "Linearizable"), figure(page, "Lost writes")):
@@ -338,6 +365,7 @@ def test_without_its_server_the_page_gives_no_verdict(page: Page, server: int) -
         expect(page.get_by_text("No faults.")).to_have_count(0)
         expect(named(page, "button", "Kill")).to_be_disabled()
 
+    expect(page.locator(GOOD).first).to_be_visible()
     os.kill(server, signal.SIGSTOP)
     try:
         check_stale("overdue")

@@ -29,8 +29,8 @@ from raftkv.lab.command import follow_members
 from raftkv.testing import until
 from tests.packaging.ui.browser import console
 from tests.packaging.ui.lab import call, request
-from tests.support.programs.raftctl import raftctl
 from tests.support.programs.servers import serve
+from tests.support.programs.zygote import raftctl
 from tests.support.websocket import first_message
 
 

@@ -17,8 +17,7 @@ from raftkv.lab.stage import Scene
 from raftkv.lab.tour import SCENES, term_at
 from raftkv.testing import until
 from tests.packaging.ui.browser import figure, named, serving
-from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, latest, overflowing, play, press
-from tests.packaging.ui.small_lab import HELD
+from tests.packaging.ui.lab import SMALL_LAPTOP, Event, call, fetch_events, having, overflowing, play
 
 
 class Claims:
@@ -224,23 +223,6 @@ def cancel(url: str, scene: Scene, begun: Callable[[], object]) -> None:
         lambda: having(having(fetch_events(url), track="cluster")[-1:], **unchanged), "the scene has ended its faults"
     )
     assert having(fetch_events(url), track="traffic")[-1]["on"]
-
-
-def test_a_scene_is_cancelled(page: Page) -> None:
-    """A scene of the tour may end before the click arrives, so this lab has one that waits for it."""
-    with serving("tests.packaging.ui.small_lab") as url:
-        page.goto(url)
-        named(page, "navigation", "Scenes").get_by_role("button", name=HELD.title).click()
-        press(page, "Stop traffic")
-        named(page, "button", HELD.action).click()
-        expect(page.locator(".steps .seen")).to_have_count(1)
-        assert latest(url, "cluster")["faults"]
-        expect(named(page, "button", "Stop traffic")).to_have_attribute("aria-disabled", "true")
-        named(page, "button", "Cancel").click()
-        expect(page.get_by_text("(cancelled)")).to_be_visible()
-        expect(named(page, "button", "Start traffic")).to_have_attribute("aria-disabled", "false")
-        assert len(latest(url, "scene")["observed"]) == 1
-        until(lambda: not latest(url, "cluster")["faults"], "the scene has ended its faults")
 
 
 @pytest.mark.soak
