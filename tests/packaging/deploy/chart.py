@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
 import pytest
@@ -73,9 +74,14 @@ def helm(
 
 def render(release: str = "raftkv", **values: Any) -> list[Any]:
     """Return the objects of a release."""
-    done = helm("template", release, values=values)
+    return list(yaml.load_all(_manifests(release, json.dumps(values)), yaml.CSafeLoader))
+
+
+@cache
+def _manifests(release: str, values: str) -> str:
+    done = helm("template", release, values=json.loads(values))
     assert done.returncode == 0, done.stderr
-    return list(yaml.safe_load_all(done.stdout))
+    return done.stdout
 
 
 def the(kind: str, objects: list[Any]) -> Any:

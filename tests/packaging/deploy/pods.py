@@ -10,18 +10,19 @@ import json
 import os
 import re
 import shutil
+import signal
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from raftkv.supervision.program import RAFTKV, spawn
+from raftkv.supervision.program import member_environment
 from raftkv.testing import until
 from tests.packaging.deploy.chart import NAMESPACE, render, the
-from tests.support.paths import PYTHONPATH
-from tests.support.programs.processes import START_SECONDS, free_ports
+from tests.support.programs import stand_in
+from tests.support.programs.processes import START_SECONDS, Process, free_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
+from tests.support.programs.zygote import Forked
 
 
 class Pod:
@@ -31,7 +32,7 @@ class Pod:
         self.name = name
         self._pods = pods
         self._log = pods.directory / f"{name}.log"
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Forked | None = None
         declared = [port["containerPort"] for port in pods.container["ports"]]
         self._ports = dict(zip(declared, free_ports(len(declared)), strict=True))
 
@@ -108,8 +109,9 @@ class Pod:
             self._mount(mount, variables)
         (self.path("/data") / "lost+found").mkdir(exist_ok=True)
         arguments = [self._local(_expand(argument, variables)) for argument in container["args"]]
-        with self._log.open("wb") as log:
-            self._process = spawn([*RAFTKV.command, *arguments], {"PYTHONPATH": PYTHONPATH, **variables}, log)
+        with open(os.devnull, "rb") as empty, self._log.open("wb") as log:
+            streams = empty, log, log
+            self._process = Forked(["raftkv", *arguments], member_environment(variables), streams, Process.preload)
 
     def execute(self, script: str) -> str:
         """Run a shell script as `kubectl exec` would, and return its output."""
@@ -136,7 +138,7 @@ class Pod:
 
     def wait_for(self, kind: str) -> None:
         """Wait until a probe passes."""
-        until(lambda: self.passes(kind), f"the {kind} probe passes (see {self._log})", START_SECONDS, pause=0.2)
+        until(lambda: self.passes(kind), f"the {kind} probe passes (see {self._log})", START_SECONDS, pause=0.1)
 
     def signal(self, number: int) -> None:
         """Send a signal to the process."""
@@ -146,7 +148,7 @@ class Pod:
     def stop(self) -> None:
         """Delete the pod. The member must end by itself within the grace period."""
         assert self._process is not None
-        self._process.terminate()
+        self._process.send_signal(signal.SIGTERM)
         grace = self._pods.spec["template"]["spec"]["terminationGracePeriodSeconds"]
         assert self._process.wait(grace) == 0, self.log()
 
@@ -171,7 +173,7 @@ class Pod:
 
 
 def _run(command: list[str], variables: dict[str, str]) -> str:
-    path = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
+    path = stand_in.search_path(os.environ["PATH"])
     done = subprocess.run(
         command,
         env=environment(PATH=path) | variables,

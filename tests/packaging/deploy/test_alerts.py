@@ -19,6 +19,7 @@ import grpc
 import pytest
 import yaml
 
+from raftkv.client import Client
 from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from raftkv.transport.peer import rpcs
@@ -95,8 +96,36 @@ def prometheus(directory: Path, targets: list[str]) -> Iterator[Query]:
         process.wait()
 
 
+def check_dashboard(query: Query, client: Client) -> None:
+    """Check that every query of the dashboard has data. It ends with an alarm, for the series that only then exist."""
+    dashboard = json.loads((ROOT / "deploy/grafana/raftkv.json").read_text())
+    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
+    assert len(expressions) > 20
+    (variable,) = (one["query"] for one in dashboard["templating"]["list"] if one["name"] == "job")
+    ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable)
+    (job,) = {one[label] for one in query(metric)}
+
+    def expand(expression: str, job: str = job) -> str:
+        return expression.replace("$job", job).replace("$__rate_interval", "5m")
+
+    def without_data() -> list[str]:
+        client.put("key", "value")
+        # The comparison drops NaN, which is the quantile of an empty histogram.
+        return [one for one in expressions if not query(f"({expand(one)}) > -Inf")]
+
+    with contextlib.suppress(TimeoutError):
+        until(lambda: not without_data(), pause=1)
+    assert without_data() == []
+    assert [one for one in expressions if query(expand(one, "another"))] == []
+
+    # `or` could hide a misspelt metric.
+    client.admin.raise_alarm(client.admin.status().member_id, "NOSPACE")
+    for selector in {found for one in expressions for found in re.findall(r"\w+\{.*?\}", expand(one))}:
+        until(partial(query, selector), f"{selector} exists", pause=0.2)
+
+
 @needs_prometheus
-def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
+def test_a_real_prometheus_fills_the_dashboard_and_alerts_on_a_real_cluster(tmp_path: Path) -> None:
     # The disk of a busy machine may really be slow.
     ignored = ["RaftkvSlowDisk", "RaftkvSlowWrites"]
 
@@ -128,8 +157,8 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
             until(lambda: query("raftkv_backup_intact_revision > 0"), "the archive is checked", pause=0.2)
             expect()
 
-            for kind in ("NOSPACE", "CORRUPT"):
-                client.admin.raise_alarm(first.id, kind)
+            check_dashboard(query, client)
+            client.admin.raise_alarm(first.id, "CORRUPT")
             expect(("RaftkvNoSpace", ""), ("RaftkvCorrupt", ""))
             other = {CLUSTER_ID: "1", FROM: "2", HISTORY: "founded-1"}
             with grpc.insecure_channel(first.peer_url.removeprefix("http://")) as channel:
@@ -162,37 +191,3 @@ def test_a_real_prometheus_alerts_on_a_real_cluster(tmp_path: Path) -> None:
         second.kill()
         second.start()
         expect(*down, ("RaftkvMajorityDown", ""), ("RaftkvNoLeader", ""))
-
-
-@needs_prometheus
-def test_every_query_of_the_dashboard_has_data(tmp_path: Path) -> None:
-    dashboard = json.loads((ROOT / "deploy/grafana/raftkv.json").read_text())
-    expressions = [target["expr"] for panel in dashboard["panels"] for target in panel.get("targets", ())]
-    assert len(expressions) > 20
-    (variable,) = (one["query"] for one in dashboard["templating"]["list"] if one["name"] == "job")
-    ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable)
-    backup = "--backup-url", f"file://{tmp_path}/archive", "--backup-verify=false"
-    with (
-        cluster(tmp_path / "members", 3, *STABLE_LEADER, *backup) as members,
-        prometheus(tmp_path, [member.endpoint for member in members.members]) as query,
-        members.leader().client() as client,
-    ):
-        (job,) = {one[label] for one in query(metric)}
-
-        def expand(expression: str, job: str = job) -> str:
-            return expression.replace("$job", job).replace("$__rate_interval", "5m")
-
-        def without_data() -> list[str]:
-            client.put("key", "value")
-            # The comparison drops NaN, which is the quantile of an empty histogram.
-            return [one for one in expressions if not query(f"({expand(one)}) > -Inf")]
-
-        with contextlib.suppress(TimeoutError):
-            until(lambda: not without_data(), pause=1)
-        assert without_data() == []
-        assert [one for one in expressions if query(expand(one, "another"))] == []
-
-        # `or` could hide a misspelt metric.
-        client.admin.raise_alarm(members.leader().id, "NOSPACE")
-        for selector in {found for one in expressions for found in re.findall(r"\w+\{.*?\}", expand(one))}:
-            until(partial(query, selector), f"{selector} exists", pause=0.2)

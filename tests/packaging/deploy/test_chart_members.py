@@ -70,7 +70,6 @@ def create_secrets(directory: Path) -> ClientTls:
     return read_credentials(folders / "users/root")[1]
 
 
-@pytest.mark.soak
 def test_a_rolling_restart_and_one_lost_volume_with_tls_and_backup(tmp_path: Path) -> None:
     tls = create_secrets(tmp_path)
     values = {"tls": TLS, "backup": {"url": "file:///backup", "claimName": "archive"}}

@@ -144,4 +144,4 @@ def test_helm_test_notices_an_alarm_and_one_stopped_member(tmp_path: Path) -> No
         pods.run_test()
         third.stop()
         with pytest.raises(AssertionError, match=f"{third.address(CLIENT)} is unhealthy"):
-            pods.run_test(timeout="5s")
+            pods.run_test(timeout="1s")

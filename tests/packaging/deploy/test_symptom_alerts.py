@@ -16,7 +16,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from raftkv import errors, testing
+from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.testing import MemberProcess, until
@@ -24,6 +24,7 @@ from tests.packaging.deploy.alert_rules import PROMTOOL, RULES, RULES_FILE, need
 from tests.support.load.grpc_protocol import RANGE
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster
+from tests.support.programs.servers import ForkedCluster
 from tests.support.users import CHEAP, call, set_up
 
 pytestmark = needs_prometheus
@@ -31,6 +32,7 @@ pytestmark = needs_prometheus
 QUOTA_BYTES = 6 << 20
 QUOTA = f"--quota-backend-bytes={QUOTA_BYTES}"
 METRICS = {name for rule in RULES for name in re.findall(r"(\w+)\{", rule["expr"])}
+SAMPLE = re.compile(rf"^({'|'.join(METRICS)})(?:\{{(.*)\}})? (\S+)$", re.MULTILINE)
 SLOW = "RaftkvSlowDisk|RaftkvSlowWrites"
 """The alerts that a busy machine may rightly raise."""
 
@@ -78,9 +80,9 @@ def _page(member: MemberProcess) -> str:
 
 def _samples(member: MemberProcess) -> Iterator[tuple[str, float]]:
     """Yield the samples that the rules read, with the labels that Prometheus adds."""
-    for name, labels, value in re.findall(r"^(\w+)(?:\{(.*)\})? (\S+)$", _page(member) + "up 1", re.MULTILINE):
+    for name, labels, value in SAMPLE.findall(_page(member) + "up 1"):
         # Most status codes never occur, and would only slow promtool down.
-        if name in METRICS and (name, value) != ("grpc_server_handled_total", "0"):
+        if (name, value) != ("grpc_server_handled_total", "0"):
             yield f'{name}{{job="raftkv",instance="{member.name}",{labels}}}', float(value)
 
 
@@ -111,7 +113,7 @@ def test_every_get_has_a_stale_token_or_a_future_revision(tmp_path: Path, error:
 
 
 def test_puts_take_210_ms(tmp_path: Path) -> None:
-    with testing.Cluster(1) as one, one.members[0].client(timeout=CALL_SECONDS) as client:
+    with ForkedCluster(1) as one, one.members[0].client(timeout=CALL_SECONDS) as client:
         recording = Recording(tmp_path, one.members)
         with one.slow_disk(one.members[0], 0.21):
             for _ in recording.minutes(8):
@@ -180,7 +182,7 @@ def test_expected_errors_and_a_single_failure_are_quiet(tmp_path: Path) -> None:
 
 
 def test_drained_attempts_are_not_failures(tmp_path: Path) -> None:
-    with testing.Cluster(3) as three:
+    with ForkedCluster(3) as three:
         member = three.followers()[0]
         with grpc.insecure_channel(member.endpoint, [("grpc.primary_user_agent", USER_AGENT)]) as channel:
             put = channel.unary_unary("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.SerializeToString)
