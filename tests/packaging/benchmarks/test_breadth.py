@@ -6,12 +6,15 @@ import json
 import os
 import pkgutil
 import re
+import subprocess
+import sys
 
 import pytest
 
 import raftkv.pb
 from raftkv.client import Client
 from tests.support.benchmark_command import needs_h2load, python
+from tests.support.paths import ROOT
 from tests.support.programs import etcd_build
 
 COMMAND = "-m", "benchmarks", "breadth"
@@ -20,11 +23,10 @@ SAMPLE = "rpc/KV.RangeStream/all", "http/v3/watch", "ctl/watch/json", "client/ra
 """A row of each group. They share their members."""
 
 
-@pytest.fixture
-def measured(capfd):
+@pytest.fixture(scope="module")
+def measured():
     """The RPCs and methods in the names of the rows, as pairs with their group."""
-    assert python(*COMMAND, "--list") == 0
-    names = capfd.readouterr().out.split()
+    names = subprocess.check_output([sys.executable, *COMMAND, "--list"], cwd=ROOT, text=True).split()
     assert len(set(names)) == len(names)
     return {(name.partition("/")[0], part) for name in names for part in re.split("[/+]", name)}
 

@@ -97,3 +97,13 @@ def test_an_embedded_member_is_measured(capfd: pytest.CaptureFixture[str]) -> No
     assert python("-m", "benchmarks", "embed", "--rounds=1", "--seconds=0.1") == 0
     _, _, *rows = (line for line in capfd.readouterr().out.splitlines() if line.startswith("|"))
     assert [float(row.split(" | ")[1].split()[0].replace(",", "")) > 0 for row in rows[4:]] == [True] * 4
+
+
+def test_some_phases_of_kubernetes_cannot_replace_their_shared_table(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "kubernetes", "--phases=watch,reads", "--write", "--servers=unknown") == 2
+    assert "share one table" in capfd.readouterr().err
+
+
+def test_another_commit_cannot_be_written_to_the_page(capfd: pytest.CaptureFixture[str]) -> None:
+    assert python("-m", "benchmarks", "kubernetes", "--write", "--servers=etcd,unknown") == 2
+    assert "only etcd and the working tree" in capfd.readouterr().err

@@ -102,13 +102,3 @@ def test_the_pods_on_simulated_nodes_become_ready(tmp_path: Path) -> None:
     programs()
     (run,) = measure(tmp_path, "--servers=plain", "--endpoints=all", "--nodes=20")
     assert run["phases"]["nodes"]["writes"] > 300, "each Pod is created, bound and reported as ready"
-
-
-def test_some_of_the_phases_cannot_replace_their_shared_table(capfd: pytest.CaptureFixture[str]) -> None:
-    assert python("-m", "benchmarks", "kubernetes", "--phases=watch,reads", "--write", "--servers=unknown") == 2
-    assert "share one table" in capfd.readouterr().err
-
-
-def test_another_commit_cannot_be_written_to_the_page(capfd: pytest.CaptureFixture[str]) -> None:
-    assert python("-m", "benchmarks", "kubernetes", "--write", "--servers=etcd,unknown") == 2
-    assert "only etcd and the working tree" in capfd.readouterr().err
