@@ -5,9 +5,7 @@ Guarantees: safe-rollouts.
 
 import contextlib
 import json
-import os
 import re
-import subprocess
 import urllib.parse
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -24,11 +22,11 @@ from raftkv.supervision.program import spawn
 from raftkv.testing import until
 from raftkv.transport.peer import rpcs
 from raftkv.transport.peer.authentication import CLUSTER_ID, FROM, HISTORY
-from tests.packaging.deploy.alert_rules import PROMETHEUS, PROMTOOL, RULES, needs_prometheus
+from tests.packaging.deploy.alert_rules import PROMETHEUS, RULES, needs_prometheus, promtool
 from tests.support.certificates import Authority
 from tests.support.pages import page_if_served
 from tests.support.paths import ROOT
-from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster, free_ports
+from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, cluster, free_ports
 
 DIRECTORY = ROOT / "deploy/prometheus"
 type Query = Callable[[str], list[dict[str, str]]]
@@ -50,12 +48,7 @@ def test_the_runbook_and_the_unit_tests_cover_exactly_these_alerts() -> None:
 @needs_prometheus
 @pytest.mark.parametrize("command", ["check config prometheus.yml", "test rules alerts_test.yml"])
 def test_promtool(command: str) -> None:
-    # Fewer garbage collections save a third of its processor time.
-    env = os.environ | {"GOGC": "400"}
-    done = subprocess.run(
-        [PROMTOOL, *command.split()], cwd=DIRECTORY, env=env, capture_output=True, text=True, timeout=START_SECONDS
-    )
-    assert done.returncode == 0, done.stdout + done.stderr
+    promtool(*command.split(), cwd=DIRECTORY)
 
 
 @contextlib.contextmanager

@@ -223,6 +223,10 @@ def test_the_operators_definitions_accept_the_monitoring_objects(plane: ControlP
     assert "rules[0].for" in refusal(plane, *objects)
 
 
+UNCHECKED = "--disable-openapi-validation"
+"""Helm would parse the server's whole schema in each call. `refusal` validates the objects."""
+
+
 class Kept:
     """A release whose hooks never run, and whose status the test sets in place of a controller."""
 
@@ -231,12 +235,12 @@ class Kept:
 
     def attempt(self, *command: str, **values: Any) -> str:
         """Install or upgrade, and return the error."""
-        done = helm(*command, self._release, "--no-hooks", values=values, variables=self._plane.variables)
+        done = helm(*command, self._release, "--no-hooks", UNCHECKED, values=values, variables=self._plane.variables)
         return done.stderr if done.returncode else ""
 
     def hooks(self, **values: Any) -> dict[str, str]:
         """Return the commands that would run before an upgrade, by the last word of their Job's name."""
-        flags = "--dry-run=server", "--output=json"
+        flags = "--dry-run=server", "--output=json", UNCHECKED
         done = helm("upgrade", self._release, *flags, values=values, variables=self._plane.variables)
         assert done.returncode == 0, done.stderr
         jobs = [
@@ -325,7 +329,7 @@ def test_helm_records_the_cluster_after_the_job_and_keeps_the_record(plane: Cont
 
     Kept(plane, "hooked").uninstall()
     assert exists(record)
-    again = helm("install", "hooked", "--dry-run=server", values={}, variables=plane.variables)
+    again = helm("install", "hooked", "--dry-run=server", UNCHECKED, values={}, variables=plane.variables)
     assert "continues an earlier cluster" in again.stdout
     assert "continues an earlier cluster" not in installing.result().stdout
 

@@ -6,7 +6,6 @@ speed of the machine changes only the durations that the members measure.
 
 import json
 import re
-import subprocess
 import time
 import urllib.error
 import urllib.request
@@ -20,7 +19,7 @@ from raftkv import errors
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.drain import USER_AGENT
 from raftkv.testing import MemberProcess, until
-from tests.packaging.deploy.alert_rules import PROMTOOL, RULES, RULES_FILE, needs_prometheus
+from tests.packaging.deploy.alert_rules import RULES, RULES_FILE, needs_prometheus, promtool
 from tests.support.load.grpc_protocol import RANGE
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster
@@ -68,9 +67,7 @@ class Recording:
         }
         test = {"interval": "1m", "input_series": series, "promql_expr_test": [check]}
         self._file.write_text(json.dumps({"rule_files": [str(RULES_FILE)], "tests": [test]}))
-        command = [str(PROMTOOL), "test", "rules", str(self._file)]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=START_SECONDS)
-        assert done.returncode == 0, done.stdout + done.stderr
+        promtool("test", "rules", str(self._file))
 
 
 def _page(member: MemberProcess) -> str:
