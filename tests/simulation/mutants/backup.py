@@ -99,7 +99,7 @@ def merges_delete_first(original: Any) -> Any:
 # Wrong clocks
 
 
-@searched("I39", seeds=40, faults="wrong-clock", seconds=6, nodes=3)
+@searched("I39", seeds=40, faults="wrong-clock", seconds=6, nodes=3, first=3)
 @replaces(retention.Now, "ages")
 def expires_by_the_wall_clock(original: Any) -> Any:
     """The wall clock alone decides what has expired."""
@@ -161,7 +161,7 @@ def gives_way_to_a_copy(original: Any) -> Any:
 # Damaged objects
 
 
-@searched("I45", seeds=200, faults="damaged-object", seconds=6, nodes=1, first=11)
+@searched("I45", seeds=200, faults="damaged-object", seconds=6, nodes=1, first=24)
 @replaces(Replay, "_check_hash")
 def verifies_without_comparing(original: Any) -> Any:
     """A replay counts as verified when it reaches a recorded hash, even if its own hash differs."""
@@ -197,7 +197,7 @@ def expires_behind_unchecked_base_backups(original: Any) -> Any:
     )
 
 
-@searched("I49", seeds=100, faults="damaged-object", seconds=4, nodes=1)
+@searched("I49", seeds=100, faults="damaged-object", seconds=4, nodes=1, first=2)
 @replaces(ArchiveStatus, "report")
 def hides_damaged_objects(original: Any) -> Any:
     """The leader works around a damaged object, but does not report it."""

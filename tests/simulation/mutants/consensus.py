@@ -28,7 +28,7 @@ GROWTH = "member-changes,isolation,crash,one-way-partition,power-failure,partiti
 # Consensus
 
 
-@searched("I4", "I5", seeds=100, faults="short-terms", first=21)
+@searched("I4", "I5", seeds=100, faults="short-terms", first=29)
 @replaces(Leader, "_maybe_commit")
 def commits_old_terms_by_counting(original: Any) -> Any:
     """A leader commits an entry of an earlier term because a majority stores it (dissertation figure 3.7)."""
@@ -128,7 +128,7 @@ def heartbeats_commit_replaced_entries(original: Any) -> Any:
     return lambda self, index, term: self.commit_to(index)
 
 
-@searched("I17", "I23", seeds=100, faults="lost-campaign")
+@searched("I17", "I23", seeds=100, faults="lost-campaign", first=2)
 @replaces(RaftNode, "_answer_stale")
 def ignores_stale_messages(original: Any) -> Any:
     """Deposed leaders and lagging candidates are not told the newer term (raft d4471b2)."""
@@ -176,14 +176,14 @@ def skips_pre_vote_after_death(original: Any) -> Any:
     return report_down
 
 
-@searched("I31", seeds=20, faults="leader-death")
+@searched("I31", seeds=20, faults="leader-death", first=2)
 @replaces(RaftNode, "_gives_way")
 def successors_split_the_vote(original: Any) -> Any:
     """The followers of a dead leader grant each other's pre-votes."""
     return lambda self, rival: True
 
 
-@searched("I31", seeds=40, faults="leader-death")
+@searched("I31", seeds=40, faults="leader-death", first=3)
 @replaces(Succession, "precedes")
 def succession_ignores_logs(original: Any) -> Any:
     """The lowest ID comes first, even if its log is too short to win."""
@@ -228,7 +228,7 @@ def transfers_without_quorum(original: Any) -> Any:
 # Membership
 
 
-@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change")
+@searched("I1", "I4", "I5", seeds=100, faults="partitioned-change", first=3)
 @replaces(MemberChanges, "__init__")
 def concurrent_member_changes(original: Any) -> Any:
     """A leader proposes a change before an earlier one is committed (dissertation section 4.1 and its erratum)."""
@@ -278,7 +278,7 @@ def campaigns_before_installing_snapshot(original: Any) -> Any:
     return promotable
 
 
-@searched("I23", seeds=40, faults=GROWTH, seconds=12, nodes=1)
+@searched("I23", seeds=40, faults=GROWTH, seconds=12, nodes=1, first=4)
 @replaces(RaftNode, "_handle_request_vote")
 def promoted_learners_do_not_vote(original: Any) -> Any:
     """A member that has not applied its own promotion does not vote (raft abb533c)."""

@@ -87,7 +87,7 @@ def founds_beside_its_archive(original: Any) -> Any:
     return lambda self, directory: None
 
 
-@searched("I51", seeds=20, seconds=1, faults="deployment/unmounted-site")
+@searched("I51", seeds=20, seconds=1, faults="deployment/unmounted-site", first=2)
 @replaces(ArchiveCheck, "state")
 def hides_its_archive(original: Any) -> Any:
     """A founder does not tell the others of its timeline, so those without --backup-url found the cluster."""
@@ -186,7 +186,7 @@ def repeats_restores(original: Any) -> Any:
     return lambda *arguments: None
 
 
-@searched("I53", seeds=20, seconds=1, faults="deployment/cloned-members")
+@searched("I53", seeds=20, seconds=1, faults="deployment/cloned-members", first=2)
 @replaces(reconcile_plan, "_move_problem")
 def moves_members_to_copies(original: Any) -> Any:
     """`member reconcile` moves a voter as soon as anything answers at its new URL."""

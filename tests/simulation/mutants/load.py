@@ -12,7 +12,7 @@ from raftkv.transport.http.stream import Stream
 from tests.simulation.mutants.registry import replaces, searched
 
 
-@searched("I14", seeds=10, faults="crash", seconds=4)
+@searched("I14", seeds=10, faults="crash", seconds=4, first=3)
 @replaces(Outlet, "_write_queue")
 def watch_response_is_dropped(original: Any) -> Any:
     """One write of a watch stream leaves its queue, but never reaches the connection."""
@@ -108,14 +108,14 @@ def shared_body_is_released_early(original: Any) -> Any:
     return join
 
 
-@searched("I59", "I60", seeds=10, faults="greedy-clients", seconds=1)
+@searched("I59", "I60", seeds=10, faults="greedy-clients", seconds=1, first=2)
 @replaces(ResponseAllocation, "resize")
 def overdraft_is_never_returned(original: Any) -> Any:
     """After one response has exceeded the limits, no other one may."""
     return lambda self, size: Allocation.resize(self, size if self._users else 0)
 
 
-@searched("I60", seeds=10, faults="greedy-clients", seconds=1)
+@searched("I60", seeds=10, faults="greedy-clients", seconds=1, first=2)
 @replaces(ResponseAllocation, "reserve")
 def applied_write_is_refused(original: Any) -> Any:
     """A write that has taken effect fails, because its response does not fit."""

@@ -146,7 +146,7 @@ def applies_changes_early(original: Any) -> Any:
     return lambda self, entry: original(self, Entry(entry.term, entry.index, EntryKind.NORMAL, entry.data))
 
 
-@searched("I9", seeds=30, faults="stalled-log")
+@searched("I9", seeds=30, faults="stalled-log", first=3)
 @replaces(RaftLog, "_may_apply_early")
 def applies_new_terms_early(original: Any) -> Any:
     """An entry is applied although the member's disk has none of its term."""
@@ -177,7 +177,7 @@ def counts_own_unsynced_copy(original: Any) -> Any:
     return maybe_commit
 
 
-@searched("I24", "I32", seeds=20, faults="stalled-log")
+@searched("I24", "I32", seeds=20, faults="stalled-log", first=3)
 @replaces(RaftNode, "applied_to")
 def acknowledges_applied_entries(original: Any) -> Any:
     """A follower acknowledges an entry once it is applied, as if that proved it durable."""
@@ -200,7 +200,7 @@ def acknowledges_applied_entries(original: Any) -> Any:
     return applied_to
 
 
-@searched("I9", seeds=30, faults="stalled-log")
+@searched("I9", seeds=30, faults="stalled-log", first=3)
 @replaces(RaftLog, "restore")
 def counts_pending_snapshots(original: Any) -> Any:
     """A snapshot counts as durable as soon as it is accepted, which releases flushes and later entries."""
@@ -215,7 +215,7 @@ def counts_pending_snapshots(original: Any) -> Any:
 # Recovery of the log
 
 
-@searched("I4", seeds=20, faults="lost-copy")
+@searched("I4", seeds=20, faults="lost-copy", first=6)
 @replaces(RaftNode, "_count_vote")
 def counts_recovering_votes(original: Any) -> Any:
     """The vote of another member counts although that member may have lost entries (FAST 2018, figure 2)."""
@@ -224,7 +224,7 @@ def counts_recovering_votes(original: Any) -> Any:
     )
 
 
-@searched("I4", "I32", seeds=20, faults="lost-copy")
+@searched("I4", "I32", seeds=20, faults="lost-copy", first=3)
 @replaces(RaftNode, "_count_vote")
 def counts_own_recovering_vote(original: Any) -> Any:
     """A candidate that may have lost entries counts its own vote."""
@@ -290,7 +290,7 @@ def never_recovers(original: Any) -> Any:
     return lambda self: False
 
 
-@searched("I4", "I24", "I32", seeds=150, faults="lost-tail", first=17)
+@searched("I4", "I24", "I32", seeds=150, faults="lost-tail", first=20)
 @replaces(Wal, "repair")
 def erases_tail_before_marking(original: Any) -> Any:
     """The tail is erased before the member is durably marked as recovering."""
@@ -312,7 +312,7 @@ def restarts_end_recovery(original: Any) -> Any:
     return lambda self: replace(original(self), recovering=self._lost_end)
 
 
-@searched("I24", "I32", seeds=20, faults="lost-tail")
+@searched("I24", "I32", seeds=20, faults="lost-tail", first=2)
 @replaces(Wal, "_compare")
 def ignores_the_extent(original: Any) -> Any:
     """A log that ends after a complete group is taken to be complete."""
@@ -335,14 +335,14 @@ def recovers_after_reboots(original: Any) -> Any:
     )
 
 
-@searched("I4", "I24", "I32", seeds=20, faults="lost-tail")
+@searched("I4", "I24", "I32", seeds=20, faults="lost-tail", first=2)
 @replaces(Wal, "_was_cut_short")
 def trusts_the_extent_after_reboots(original: Any) -> Any:
     """A group beyond the extent counts as never acknowledged, although a power failure may have made it stale."""
     return lambda self, known: original(self, known._replace(boot_id=self._boot_id))
 
 
-@searched("I24", seeds=20, faults="lost-tail")
+@searched("I24", seeds=20, faults="lost-tail", first=3)
 @replaces(starter, "continue_from_store")
 def log_stays_behind_store(original: Any) -> Any:
     """A shortened log is used although the store has applied entries that it lacks."""

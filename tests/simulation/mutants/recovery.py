@@ -56,14 +56,14 @@ def replaces_live_members(original: Any) -> Any:
     return lambda node, old, attempts: original(node, old, attempts) if old == node.id else None
 
 
-@searched("I33", seeds=40, faults="lost-volume")
+@searched("I33", seeds=40, faults="lost-volume", first=3)
 @replaces(Progress, "observed_silence")
 def new_leaders_assume_silence(original: Any) -> Any:
     """A member that has not responded to a new leader yet counts as silent for ever."""
     return property(lambda self: self.silent_ticks)
 
 
-@searched("I33", seeds=60, faults="second-process")
+@searched("I33", seeds=60, faults="second-process", first=2)
 @replaces(replacement, "_check_majority")
 def replaces_without_majority(original: Any) -> Any:
     """The leader proposes a replacement although the other voters do not respond."""
@@ -89,7 +89,7 @@ def forgets_to_promote(original: Any) -> Any:
     return replace_member
 
 
-@searched("I4", "I5", "I6", "I24", "I32", seeds=60, faults="lost-volume")
+@searched("I4", "I5", "I6", "I24", "I32", seeds=60, faults="lost-volume", first=5)
 @replaces(MemberChanges, "replace")
 def rejoins_with_the_old_id(original: Any) -> Any:
     """A member that has lost its data gets its ID back."""
@@ -101,7 +101,7 @@ def rejoins_with_the_old_id(original: Any) -> Any:
     return keep
 
 
-@searched("I44", seeds=20, faults="rolled-back-volume")
+@searched("I44", seeds=20, faults="rolled-back-volume", first=2)
 @replaces(markers, "write_marker")
 def forgets_rollbacks(original: Any) -> Any:
     """A member that has noticed a rollback of its data stops, but writes nothing."""
@@ -129,7 +129,7 @@ def repairs_without_majority(original: Any) -> Any:
     return send_store
 
 
-@searched("I34", seeds=20, faults="lasting-damage")
+@searched("I34", seeds=20, faults="lasting-damage", first=2)
 @replaces(Repairs, "send_store")
 def repairs_with_older_store(original: Any) -> Any:
     """A repair installs the last flush of another member, which may be older than the damaged store."""
@@ -263,7 +263,7 @@ def deletes_differing_stores(original: Any) -> Any:
     return lambda self, kind, paths, reason: original(self, kind, [p for p in paths if not p.endswith(".seg")], reason)
 
 
-@searched("I34", seeds=40, faults="differing-state")
+@searched("I34", seeds=40, faults="differing-state", first=2)
 @replaces(Quarantine, "check_differences")
 def repairs_repeated_differences(original: Any) -> Any:
     """A member that differs for the second time is repaired again."""

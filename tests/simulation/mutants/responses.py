@@ -51,7 +51,7 @@ def stream_ends_without_a_status(original: Any) -> Any:
     return end
 
 
-@searched("I61", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 1)
+@searched("I61", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 3)
 @replaces(JsonResponses, "_send_lines")
 def json_line_is_repeated(original: Any) -> Any:
     """A stream of the JSON gateway sends its first line twice."""
@@ -85,7 +85,7 @@ def range_stream_names_a_later_revision(original: Any) -> Any:
     return stream
 
 
-@searched("I59", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 1)
+@searched("I59", seeds=20, faults="crash", seconds=2, first=RECORDED_SEEDS + 4)
 @replaces(UnaryCall, "_end")
 def split_request_stays_an_open_stream(original: Any) -> Any:
     """A call whose request has arrived in parts is still counted after its end."""

@@ -131,7 +131,7 @@ def new_leaders_do_not_extend_leases(original: Any) -> Any:
     return take_up
 
 
-@searched("I27", seeds=40, faults="long-stall")
+@searched("I27", seeds=40, faults="long-stall", first=2)
 @replaces(LeaseManager, "renew_here")
 def renewals_wait_for_each_other(original: Any) -> Any:
     """A batch of renewals waits for the log if one of its leases has a checkpoint."""

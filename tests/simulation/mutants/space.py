@@ -41,7 +41,7 @@ def never_deletes_quarantined_files(original: Any) -> Any:
     return lambda self, wanted_bytes: None
 
 
-@searched("I43", seeds=20, faults="small-disk", seconds=2)
+@searched("I43", seeds=20, faults="small-disk", seconds=2, first=2)
 @replaces(disk_space, "reserve_for")
 def the_reserve_is_fixed(original: Any) -> Any:
     """The reserve does not grow with the keys, so their deletion finds no room."""

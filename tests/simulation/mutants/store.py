@@ -77,7 +77,7 @@ def revision_not_persisted(original: Any) -> Any:
     return lambda self: self.backend.begin_flush()
 
 
-@searched("I21", seeds=40)
+@searched("I21", seeds=40, first=2)
 @replaces(ReadyLoop, "_handle")
 def proposes_twice(original: Any) -> Any:
     """Proposals that an earlier leader has received are also sent to the next one (etcd #14890, in the server)."""
@@ -153,7 +153,7 @@ def flushes_part_of_a_revision(original: Any) -> Any:
 # The store's files
 
 
-@searched("I24", seeds=20, faults="torn-flush")
+@searched("I24", seeds=20, faults="torn-flush", first=2)
 @replaces(Rewrite, "write")
 def does_not_sync_segments(original: Any) -> Any:
     """A manifest names a segment that is not synced."""
@@ -165,7 +165,7 @@ def does_not_sync_segments(original: Any) -> Any:
     return write
 
 
-@searched("I24", seeds=40, faults="torn-flush", first=RECORDED_SEEDS + 1)
+@searched("I24", seeds=40, faults="torn-flush", first=RECORDED_SEEDS + 3)
 @replaces(deltas, "_write")
 def does_not_sync_deltas(original: Any) -> Any:
     """A manifest names a delta file that is not synced."""
@@ -187,21 +187,21 @@ def _skips_directory_sync(original: Any, skipped: int) -> Any:
     return commit
 
 
-@searched("I24", seeds=40, faults="torn-commit", first=9)
+@searched("I24", seeds=40, faults="torn-commit", first=11)
 @replaces(Files, "commit")
 def no_directory_sync_before_rename(original: Any) -> Any:
     """A manifest may become durable before the names of its new segments."""
     return _skips_directory_sync(original, 0)
 
 
-@searched("I24", seeds=40, faults="torn-flush", first=12)
+@searched("I24", seeds=40, faults="torn-flush", first=13)
 @replaces(Files, "commit")
 def no_directory_sync_after_rename(original: Any) -> Any:
     """A flush ends before the rename of its manifest is durable."""
     return _skips_directory_sync(original, 1)
 
 
-@searched("I24", seeds=40, faults="torn-commit")
+@searched("I24", seeds=40, faults="torn-commit", first=4)
 @replaces(Flush, "write")
 def removes_segments_early(original: Any) -> Any:
     """Segments are removed before the manifest without them is durable."""
@@ -221,14 +221,14 @@ def leaves_files_behind(original: Any) -> Any:
     return lambda self, kept: None
 
 
-@searched("I5", "I11", "I14", "I24", "I61", "DecodeError", seeds=40, faults="store-damage", first=3)
+@searched("I5", "I11", "I14", "I24", "I61", "DecodeError", seeds=40, faults="store-damage", first=4)
 @replaces(Segment, "verified")
 def does_not_verify_values(original: Any) -> Any:
     """A value is used without comparing its checksum."""
     return lambda self, row, value: value
 
 
-@searched("I5", "I26", seeds=40, faults="store-damage", first=11)
+@searched("I5", "I26", seeds=40, faults="store-damage", first=12)
 @replaces(ReplicatedState, "_apply_batch")
 def damage_becomes_a_result(original: Any) -> Any:
     """A write that needs a damaged value fails on that member, which continues with the next entry."""
@@ -246,7 +246,7 @@ def damage_becomes_a_result(original: Any) -> Any:
 # Snapshots and defragmentation
 
 
-@searched("I5", "I24", seeds=60, faults="overtaken-flush")
+@searched("I5", "I24", seeds=60, faults="overtaken-flush", first=5)
 @replaces(Files, "supersede")
 def flushes_over_snapshot(original: Any) -> Any:
     """A flush of the previous store replaces the manifest of one that was received in the meantime."""
@@ -258,7 +258,7 @@ def flushes_over_snapshot(original: Any) -> Any:
     return supersede
 
 
-@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash", first=3)
 @replaces(Reclaimer, "_defragment")
 def defragments_over_snapshot(original: Any) -> Any:
     """A defragmented store replaces the one that a snapshot installed in the meantime (etcd #20271)."""
@@ -274,7 +274,7 @@ def defragments_over_snapshot(original: Any) -> Any:
     return defragment
 
 
-@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash", first=4)
 @replaces(Backend, "begin_flush")
 def defragments_without_applied_index(original: Any) -> Any:
     """The flush that commits rewritten segments lacks the applied index (etcd PR 14685)."""
@@ -288,7 +288,7 @@ def defragments_without_applied_index(original: Any) -> Any:
     return begin_flush
 
 
-@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash")
+@searched("I5", "I24", seeds=120, faults="defragmentation,isolation,crash", first=4)
 @replaces(ReplicatedState, "apply")
 def role_changes_keep_applied_index(original: Any) -> Any:
     """An entry that changes only roles does not advance the stored applied index (etcd #11651)."""
@@ -308,7 +308,7 @@ def role_changes_keep_applied_index(original: Any) -> Any:
     return apply
 
 
-@searched("I5", seeds=120, faults="defragmentation,isolation,crash", first=35)
+@searched("I5", seeds=120, faults="defragmentation,isolation,crash", first=37)
 @replaces(ReplicatedState, "_load")
 def snapshots_keep_old_users(original: Any) -> Any:
     """A member that installs a snapshot keeps the users and roles it had before (etcd #14571)."""
