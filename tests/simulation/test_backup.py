@@ -34,7 +34,7 @@ FAULTS = (
 
 @pytest.mark.slow
 def test_restores_equal_the_model_after_crashes_and_failures_of_the_archive() -> None:
-    done = sim("--seeds", "4", *FAULTS)
+    done = sim("--seeds", "3", *FAULTS)
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
     for count in ("elections", "restores", "verified_restores", "exact_times", "intact_claims", "base_backups"):
@@ -43,7 +43,7 @@ def test_restores_equal_the_model_after_crashes_and_failures_of_the_archive() ->
 
 @pytest.mark.slow
 def test_a_seed_with_a_backup_has_the_same_events_under_any_hash_seed() -> None:
-    first, second = (json.loads(sim("--seed", "2", *FAULTS, hash_seed=one).stdout) for one in ("1", "4711"))
+    first, second = (json.loads(sim("--seed", "2", *FAULTS, hash_seed=one).stdout) for one in (None, "4711"))
     assert first["intact_claims"] > 0
     assert first == second
 

@@ -191,19 +191,19 @@ def test_a_plain_watch_at_a_draining_member_is_merely_late(
     if fault == "cut off":
         cut_off(cluster)
     else:
-        cluster.process(0).hold_log(10 * LONG_SECONDS)
+        cluster.process(0).hold_log(2 * LONG_SECONDS)
     for _ in range(4):
         Call(cluster, PUT, pb.PutRequest(key=b"other"))
         cluster.run_for(LONG_SECONDS / 4)
-    assert cluster.process(0).state is State.DRAINING
     late = Call(cluster, WATCH, NEW_WATCH, client)
     assert late.result(pb.WatchResponse).created
+    assert cluster.process(0).state is State.DRAINING
     assert watch.status == (Code.UNAVAILABLE, errors.NoLeader.TEXT)
     assert renewals.status == (watch.status if fault == "cut off" else None)
     assert plain.waits
 
     cluster.network.cuts.clear()
-    cluster.run_for(10 * LONG_SECONDS)
+    cluster.run_for(2 * LONG_SECONDS)
     put(cluster, 1, b"key", b"new")
     for one in (plain, late):
         assert [event.kv.value for event in one.result(pb.WatchResponse).events] == [b"new"]

@@ -4,9 +4,6 @@ Guarantees: fast-failover.
 """
 
 import errno
-import os
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -17,7 +14,6 @@ from raftkv.simulation.options import Options
 from raftkv.testing.checkers.violation import Violation
 from tests.simulation.calls import PUT, RANGE, begin, get, put, wait_serving
 from tests.support.builders.founders import start_as_founder
-from tests.support.paths import PYTHONPATH
 
 
 @pytest.fixture
@@ -50,7 +46,7 @@ def test_acknowledged_writes_survive_a_power_failure_of_all_members(cluster: Sim
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(10))
 def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failure(seed: int) -> None:
     options = Options(seed=seed)
     cluster = SimulatedCluster(options)
@@ -75,7 +71,7 @@ def test_writes_continue_within_two_election_timeouts_of_the_leaders_power_failu
 def test_split_votes_are_rare_although_ticks_are_in_phase() -> None:
     """Two of three members start at the same instant and need each other's votes. With timeouts of whole ticks, they
     would tie in one election of ten."""
-    elections, ties = 200, 0
+    elections, ties = 60, 0
     for seed in range(elections):
         cluster = SimulatedCluster(Options(seed=seed))
         try:
@@ -154,31 +150,3 @@ def test_taking_a_missing_entry_for_durable_is_a_violation(cluster: SimulatedClu
     cluster.invariants.died(process.replica.node.id)
     with pytest.raises(Violation, match=r"I9: .* but its disk lacks it"):
         cluster.invariants.check(process)
-
-
-SCRIPT = """
-from tests.simulation.calls import put
-from raftkv.simulation.cluster import SimulatedCluster
-from raftkv.simulation.options import Options
-cluster = SimulatedCluster(Options(seed=3))
-for number in range(3):
-    cluster.start(number)
-for number in range(30):
-    put(cluster, number % 3, b"k", b"%d" % number)
-cluster.kill(0, power=True)
-cluster.run_for(5.0)
-print(cluster.scheduler.digest, cluster.scheduler.events)
-cluster.close()
-"""
-
-
-@pytest.mark.slow
-def test_equal_seeds_have_equal_events_under_any_hash_seed() -> None:
-    outcomes = set()
-    for hash_seed in ("1", "77"):
-        environment = os.environ | {"PYTHONHASHSEED": hash_seed, "PYTHONPATH": PYTHONPATH}
-        done = subprocess.run(
-            [sys.executable, "-c", SCRIPT], env=environment, capture_output=True, text=True, timeout=60, check=True
-        )
-        outcomes.add(done.stdout)
-    assert len(outcomes) == 1

@@ -24,12 +24,11 @@ from raftkv.simulation.checks.liveness import BeyondRepair
 from raftkv.simulation.deployment.datacenter import Datacenter
 from raftkv.simulation.deployment.profiles import PROFILES
 from raftkv.simulation.deployment.runbooks import Deployment, configure
-from raftkv.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
 from raftkv.simulation.deployment.service import PUT, Service
 from raftkv.simulation.options import Options
 from raftkv.simulation.world.scheduler import Scheduler
 from raftkv.testing.checkers.violation import Violation
-from tests.simulation.searching import python, sim
+from tests.simulation.searching import python
 from tests.support.paths import ROOT
 
 CHART = ROOT / "deploy/helm/raftkv"
@@ -97,39 +96,42 @@ def test_the_chart_shares_its_list_and_records_its_founding() -> None:
     assert PROFILES["chart"].records_founding
 
 
-PRINT_STATES = """
-import os
+RUN_SCENARIOS = """
+import gc, itertools, json, logging, os
 from raftkv.server.member.states import State
+from raftkv.simulation.deployment.scenarios import MAX_SCENARIOS, SCENARIOS
 from raftkv.simulation.options import draw
 from raftkv.simulation.run import Simulation
-faults = frozenset(f"deployment/{one}" for one in ("outage", "resize", "restore-from", "wiped-member", "wiped-founder"))
-runs, states = [], set()
-while states != set(State) and len(runs) < 15:
-    runs.append(Simulation(draw(len(runs), seconds=1, faults=faults)))
-    assert not (violation := runs[-1].run().violation), violation
-    states.update(*(machine.states for machine in runs[-1].datacenter.machines))
-print(*(state.value for state in states), flush=True)
+gc.disable()
+logging.disable()
+digests, states = [], set()
+
+def run(seed, faults):
+    simulation = Simulation(draw(seed, seconds=1, faults=frozenset(faults)))
+    result = simulation.run()
+    assert not result.violation, f"--seed {seed} --seconds 1 --faults {','.join(faults)}: {result.violation}"
+    assert result.statistics["deployments"]
+    digests.append(result.digest)
+    states.update(*(machine.states for machine in simulation.datacenter.machines))
+
+for faults in itertools.batched(SCENARIOS, MAX_SCENARIOS):
+    run(1, faults)
+# These enter the states that depend on the profile and on chance.
+for seed in itertools.takewhile(lambda _: states != set(State), range(2, 30)):
+    run(seed, ["deployment/wiped-member", "deployment/outage"])
+print(json.dumps({"digests": digests, "states": sorted(state.value for state in states)}), flush=True)
 # The tasks of killed processes would fail noisily while they are freed.
 os._exit(0)
 """
 
 
 @pytest.mark.slow
-def test_a_few_seeds_enter_every_state() -> None:
-    done = python(PRINT_STATES)
-    assert set(done.stdout.split()) == {state.value for state in State}, done.stderr
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("first", range(0, len(SCENARIOS), MAX_SCENARIOS))
-def test_scenarios_pass_and_repeat_exactly(first: int) -> None:
-    faults, digests = ",".join(list(SCENARIOS)[first : first + MAX_SCENARIOS]), set()
-    for hash_seed in (None, "4711"):
-        done = sim("--seed", "1", "--seconds", "1", "--faults", faults, hash_seed=hash_seed)
-        assert done.returncode == 0, done.stderr
-        assert json.loads(done.stdout)["deployments"] == 1
-        digests.add(json.loads(done.stdout)["digest"])
-    assert len(digests) == 1
+def test_scenarios_pass_enter_every_state_and_repeat_exactly() -> None:
+    first = python(RUN_SCENARIOS)
+    assert first.returncode == 0, first.stderr
+    assert {*json.loads(first.stdout)["states"]} == {state.value for state in State}
+    second = python(RUN_SCENARIOS, hash_seed="4711")
+    assert second.stdout == first.stdout, second.stderr
 
 
 @pytest.fixture

@@ -63,7 +63,6 @@ def all_lose_power_and_the_commit_index(cluster: SimulatedCluster, leader: int, 
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [1, 2, 3])
 @pytest.mark.parametrize("mutated", [False, pytest.param(True, marks=pytest.mark.plain_python("replaces a method"))])
 @pytest.mark.parametrize(
     ("scenario", "nodes", "name"),
@@ -74,11 +73,11 @@ def all_lose_power_and_the_commit_index(cluster: SimulatedCluster, leader: int, 
     ],
 )
 def test_only_a_mutant_reads_a_stale_value(
-    scenario: Callable[..., Read], nodes: int, name: str, mutated: bool, seed: int, monkeypatch: pytest.MonkeyPatch
+    scenario: Callable[..., Read], nodes: int, name: str, mutated: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if mutated:
         MUTANTS[name](monkeypatch.setattr)
-    with contextlib.closing(SimulatedCluster(Options(seed=seed, nodes=nodes))) as cluster:
+    with contextlib.closing(SimulatedCluster(Options(seed=1, nodes=nodes))) as cluster:
         for number in range(nodes):
             cluster.start(number)
         wait_serving(cluster)

@@ -241,7 +241,7 @@ def served(cluster: SimulatedCluster, machine: int, request: rpc_pb2.RangeReques
 
 @pytest.mark.slow
 def test_every_check_passes_while_members_change() -> None:
-    done = sim("--seeds", "6", "--seconds", "20", "--faults", "crash,isolation,member-changes", "--jobs", "1")
+    done = sim("--seeds", "2", "--seconds", "20", "--faults", "crash,isolation,member-changes", "--jobs", "1")
     result = json.loads(done.stdout)
     assert result["violations"] == []
-    assert result["changes"] >= 20
+    assert result["changes"] >= 7

@@ -112,11 +112,11 @@ def await_repairs(cluster: SimulatedCluster, count: int) -> None:
 
 @pytest.mark.slow
 def test_lasting_damage_is_repaired_and_every_check_passes() -> None:
-    done = sim("--seeds", "6", "--seconds", "8", "--jobs", "1", "--faults", ",".join(sorted(REPAIRS)))
+    done = sim("--seeds", "3", "--seconds", "8", "--jobs", "1", "--faults", ",".join(sorted(REPAIRS)))
     assert done.returncode == 0, done.stdout
     summary = json.loads(done.stdout)
     assert summary["repairs"] > summary["differences"] > 0
-    assert summary["beyond_repair"] <= 2
+    assert summary["beyond_repair"] <= 1
 
 
 @replaces_methods

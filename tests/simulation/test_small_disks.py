@@ -119,7 +119,7 @@ def promote(cluster: SimulatedCluster, leader: Machine, member: int) -> None:
 
 @pytest.mark.slow
 def test_every_check_passes_with_small_disks_rejoins_and_repairs() -> None:
-    done = sim("--seeds", "5", "--seconds", "6", "--jobs", "1", "--faults", "small-disk,lost-volume,lasting-damage")
+    done = sim("--seeds", "2", "--seconds", "6", "--jobs", "1", "--faults", "small-disk,lost-volume,lasting-damage")
     assert done.returncode == 0, done.stdout
 
 

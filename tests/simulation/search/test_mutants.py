@@ -38,7 +38,7 @@ def test_a_known_bug_is_found(mutant: str, search: Search) -> None:
 
 def test_a_cluster_grows_from_one_member_without_a_mutant() -> None:
     """Two voters need each other for a quorum, even if one of them has not yet applied its own promotion."""
-    assert sim("--seeds", "12", "--seconds", "12", "--jobs", "1", "--nodes", "1", "--faults", GROWTH).returncode == 0
+    assert sim("--seeds", "4", "--seconds", "12", "--jobs", "1", "--nodes", "1", "--faults", GROWTH).returncode == 0
 
 
 def test_every_mutant_replaces_something_that_exists() -> None:

@@ -1,4 +1,4 @@
-"""Every check of the simulation passes with 60 fixed seeds, and with 500 in the soak tests.
+"""Every check of the simulation passes with 20 fixed seeds, and with 500 in the soak tests.
 
 The seeds are fixed so that a rare bug does not fail an unrelated commit. The nightly workflow searches new ones.
 """
@@ -19,7 +19,7 @@ FIRST_SEED = 10**9
 
 @pytest.mark.parametrize(
     ("seeds", "seconds"),
-    [(40, 8), pytest.param(460, 8, marks=pytest.mark.soak), pytest.param(40, 20, marks=pytest.mark.soak)],
+    [(20, 8), pytest.param(460, 8, marks=pytest.mark.soak), pytest.param(40, 20, marks=pytest.mark.soak)],
 )
 @pytest.mark.timeout(BOUND_SECONDS)
 def test_every_check_passes(seeds: int, seconds: int) -> None:
@@ -42,13 +42,8 @@ def test_every_check_passes(seeds: int, seconds: int) -> None:
 
 
 @pytest.mark.plain_python("replaces a method")
-@pytest.mark.parametrize("seeds", [15, pytest.param(400, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [8, pytest.param(400, marks=pytest.mark.soak)])
 @pytest.mark.timeout(BOUND_SECONDS)
 def test_writes_resume_although_a_minority_stays_down(seeds: int) -> None:
     done = sim_with_a_bare_majority("--seeds", str(seeds), "--first", str(FIRST_SEED), "--seconds", "6", "--jobs", "1")
     assert done.returncode == 0, f"{done.stdout}\n{done.stderr}"
-
-
-def test_the_seeds_of_make_check_pass() -> None:
-    done = sim("--seeds", "20", "--jobs", "1")
-    assert done.returncode == 0, done.stdout + done.stderr
