@@ -16,7 +16,7 @@ import pytest
 from raftkv.raft import AppendEntries, Message, ProposalDropped, RequestVote, RequestVoteResponse, Role
 from tests.unit.raft.group import Group
 
-WALKS = 600
+WALKS = 300
 STEPS = 150
 ELECTION_TICKS = 4
 

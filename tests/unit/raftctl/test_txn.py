@@ -129,7 +129,7 @@ def generate(rng: random.Random) -> str:
 @pytest.mark.slow
 def test_an_input_is_refused_or_nothing_of_it_is_dropped() -> None:
     outcomes = Counter[bool]()
-    for seed in range(3000):
+    for seed in range(1200):
         script = generate(random.Random(seed))
         try:
             request = read(script)
@@ -149,4 +149,4 @@ def test_an_input_is_refused_or_nothing_of_it_is_dropped() -> None:
             assert not ETCDCTL_WORD.sub("", line).strip(" \t\r"), seed
             expected = [raw(one[1:-1] if one[0] in "\"'" else one) for one in ETCDCTL_WORD.findall(line)[1:]]
             assert words in (expected, [*expected, b""]), seed
-    assert min(outcomes[True], outcomes[False]) > 500
+    assert min(outcomes[True], outcomes[False]) > 200

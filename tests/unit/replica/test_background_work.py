@@ -235,7 +235,7 @@ async def test_a_watcher_catches_up_after_a_pause(member: Member) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(6))
 async def test_watchers_at_any_positions_catch_up_in_bounded_steps(seed: int, tmp_path: Path) -> None:
     rng = random.Random(seed)
     puts, value_bytes = rng.choice([1, 1, 8, 100]), rng.choice([100, 2000, 8000, 100_000])

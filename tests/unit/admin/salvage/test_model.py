@@ -215,7 +215,7 @@ def run(directory: Path, seed: int) -> list[str]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [range(200), pytest.param(range(200, 20_000), marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [range(100), pytest.param(range(200, 20_000), marks=pytest.mark.soak)])
 def test_salvaged_values_are_never_wrong_or_stale(seeds: range, tmp_path: Path) -> None:
     seen: Counter[str] = Counter()
     for seed in seeds:

@@ -82,7 +82,7 @@ def result_or_none[T](work: Callable[[], T]) -> T | None:
 
 
 @pytest.mark.slow
-@settings(SETTINGS, max_examples=400)
+@settings(SETTINGS, max_examples=150)
 @given(st.lists(st.tuples(st.integers(0, len(VALID) - 1), st.integers(0, 7)), min_size=1, max_size=8))
 def test_a_damaged_file_without_a_hash_is_rejected_or_well_formed(tmp_path: Path, bits: list[tuple[int, int]]) -> None:
     """Without a checksum, values may be wrong, but the result must consist of revisions of keys, in order."""

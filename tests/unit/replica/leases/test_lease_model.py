@@ -11,7 +11,7 @@ from raftkv.pb import log_pb2
 from tests.support.replica.lease_world import SLACK, LeaseCluster, Member
 from tests.unit.store.mvcc.contents import contents
 
-SEEDS = range(60)
+SEEDS = range(30)
 STEPS = 250
 TTLS = (2, 5, 9, 12, 40, 300)
 

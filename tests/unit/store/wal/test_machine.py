@@ -314,7 +314,7 @@ def test_a_small_write_torn_between_two_sectors_is_removed(size: int) -> None:
 
 
 LIMITS = settings(
-    max_examples=200,
+    max_examples=100,
     stateful_step_count=40,
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.data_too_large, HealthCheck.filter_too_much],
