@@ -97,7 +97,7 @@ CREDENTIALS = (
 
 
 EXAMPLES = ("/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/metrics", "/members", "/raftkvpb.Peer/Describe")
-"""Routes with every protocol of every listener. Only these get the credentials that fail the TLS handshake."""
+"""Routes with each protocol and listener. Only these get all credentials that are refused whatever the route."""
 
 
 class Site:
@@ -163,7 +163,9 @@ class Site:
                 self.root.lease(1000, lease_id=lease)
             self.root.put(key, "", lease=lease)
 
-    def answers(self, listener: str, path: str, credential: Credential) -> Iterator[tuple[str, str]]:
+    def answers(
+        self, listener: str, path: str, credential: Credential, *, gateway: bool = True
+    ) -> Iterator[tuple[str, str]]:
         """Try a route with each of its protocols. Yield the protocol, and the beginning of the answer."""
         if "." not in path:
             yield "page", self._over_tls(_http, listener, credential, path, None)
@@ -173,7 +175,7 @@ class Site:
         if not credential.origin:
             yield "gRPC", self._grpc(listener, credential, path, request)
         for url, route in json_routes().items():
-            if route.call == path:
+            if gateway and route.call == path:
                 body = json.dumps(MessageToDict(route.request.FromString(request)))
                 yield "JSON", self._over_tls(_http, listener, credential, url, body)
                 yield "WebSocket", self._over_tls(_websocket, listener, credential, url, body)
@@ -256,7 +258,9 @@ def test_every_route_serves_exactly_the_credentials_in_the_table(site, listener,
     """Guarantees: separate-peers."""
     site.reset()
     for credential in (one for one in CREDENTIALS if path in EXAMPLES or depends_on_route(listener, one)):
-        for protocol, answer in site.answers(listener, path, credential):
+        # The gateway refuses every certificate with a name, and root's would have the most to gain.
+        gateway = path in EXAMPLES or credential.certificate in ("nameless", "root")
+        for protocol, answer in site.answers(listener, path, credential, gateway=gateway):
             served = not any(refusal in answer for refusal in REFUSALS)
             assert served == is_allowed(listener, path, protocol, credential), (protocol, credential, answer)
             if served and path.endswith("/AuthDisable"):
