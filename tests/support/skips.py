@@ -13,7 +13,6 @@ ACCEPTED = (
     # The test does not apply to one of its variants.
     "needs plain Python: ",
     "etcd supports RangeStream since 3.7",
-    "uWSGI is built for another Python",
     "on Linux, this needs /proc",
     "only Linux has these files",
     # The machine does not allow it, although all programs are installed.

@@ -149,7 +149,7 @@ def test_the_workers_of_gunicorn_use_a_preloaded_client(server: str, prefix: str
         master.send_signal(signal.SIGTERM)
 
 
-@pytest.mark.parametrize("option", ["--single-interpreter", "--py-call-osafterfork"])
+@pytest.mark.parametrize("option", ["--single-interpreter", "--py-call-uwsgi-fork-hooks"])
 def test_the_workers_of_uwsgi_notice_a_fork_without_hooks(server: str, prefix: str, option: str) -> None:
     program = uwsgi()
     code = "from tests.integration.client.programs import web\n"

@@ -37,7 +37,7 @@ SHOP = "tests.integration.embed.shop"
 def release(path):
     """Create a virtualenv of uWSGI's Python that has the packages of this one."""
     python = f"python3.{sys.version_info.minor}"
-    subprocess.run([f"/usr/bin/{python}", "-m", "venv", "--without-pip", path], check=True, timeout=CALL_SECONDS)
+    subprocess.run([sys.executable, "-m", "venv", "--without-pip", path], check=True, timeout=CALL_SECONDS)
     (path / f"lib/{python}/site-packages/tests.pth").write_text(sysconfig.get_path("platlib"))
     return path
 

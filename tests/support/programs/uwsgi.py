@@ -1,13 +1,35 @@
-"""Finds Debian's uWSGI."""
+"""uWSGI for this version of Python.
 
-import shutil
+The usual program links to libpython, which conda-forge's Python lacks. The package pyuwsgi is the same server as an
+extension module, so a script starts it with the interpreter that the usual program would embed.
+"""
+
+import shlex
 import sys
+from pathlib import Path
 
-import pytest
+from tests.support.paths import ROOT
+from tests.support.programs.foreign import cached
+from tests.support.programs.installation import UV, run
+
+_SCRIPT = f"""#!/bin/sh
+python={shlex.quote(sys.executable)} previous=
+for word; do
+  case $previous in -H | --home) [ ! -e "$word/pyvenv.cfg" ] || python=$word/bin/python ;; esac
+  previous=$word
+done
+start='import sys; sys.path.append(sys.argv.pop(1)); import pyuwsgi; pyuwsgi.run()'
+exec "$python" -c "$start" "${{0%/*}}" --binary-path "$python" --py-sys-executable "$0" "$@"
+"""
 
 
 def uwsgi() -> str:
-    """Return the program for this version of Python, or skip the test."""
-    if not (program := shutil.which(f"uwsgi_python3{sys.version_info.minor}")):
-        pytest.skip("uWSGI is built for another Python" if shutil.which("uwsgi_python3") else "needs uWSGI")
-    return program
+    """Return the program, which is installed once per machine. As in the usual one, `sys.executable` is not Python."""
+    lock = ROOT / "requirements/programs/uwsgi.lock"
+
+    def install(site: Path) -> None:
+        run(*UV, "pip", "install", f"--python={sys.executable}", "--target=.", "--require-hashes", "-r", lock, cwd=site)
+        (site / "uwsgi").write_text(_SCRIPT)
+        (site / "uwsgi").chmod(0o755)
+
+    return str(cached("uwsgi", lock.read_text() + sys.version + _SCRIPT, install) / "uwsgi")
