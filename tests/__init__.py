@@ -13,9 +13,9 @@ names the test: `worker 'gw0' crashed while running …`. In the other suites, a
 time in its marker `timeout`. CI runs the fast tests as plain Python, and the other suites on the compiled wheel,
 except for the tests that are marked `plain_python`.
 
-CI must end within 90 minutes even on two slow cores. So slow variants, such as `AsyncClient` and the console on etcd,
-and most backup faults on S3, are soak tests. So are the slowest tests of the lab, the chart, the benchmarks and
-installations, and these long runs, for `make test SUITE=soak ARGS=PATH`:
+CI must end within 90 minutes even on two slow cores. So slow variants, such as the console on etcd and most backup
+faults on S3, are soak tests. So are the slowest tests of the lab, the chart, the benchmarks and installations, and
+these long runs, for `make test SUITE=soak ARGS=PATH`:
 
 - tests/interop/robustness: the long form of etcd's robustness checks.
 - tests/interop/survival: what clients see in the faults that CI leaves out, with all differences from etcd.
@@ -26,10 +26,10 @@ installations, and these long runs, for `make test SUITE=soak ARGS=PATH`:
   minutes. It needs 45 GB of disk.
 - tests/interop/scale/test_fleet*.py, with `COMPILED=1`: 2,500 clients for each core (up to 10,000) through failures,
   and 3,000 through storms.
-- tests/integration/damage: random storage faults, 20 with a fixed seed and 500 with a new one.
+- tests/integration/damage: 500 random storage faults with a new seed.
 - tests/simulation/model: the model of elections.
 - tests/packaging/compiled: the compiled simulator.
-- tests/packaging/platforms: Windows under Wine, which needs root, and arm64 under qemu.
+- tests/packaging/platforms: arm64 under qemu.
 - tests/packaging/deploy/nodes: the chart on three Kubernetes nodes in Linux namespaces. It needs root and cgroup v1.
 
 Other commands, in the environment that `make test` creates:

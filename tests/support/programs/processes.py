@@ -104,7 +104,7 @@ def _has_written_log(pid: int) -> bool:
 class Process(MemberProcess):
     """A member whose output is searched for secrets."""
 
-    preload: tuple[str, ...] = ("raftkv.main", "raftkv.serve")
+    preload: tuple[str, ...] = ("raftkv.main", "raftkv.serve", "ctypes", "encodings.idna")
     """The modules of the zygote from which the member is forked."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
