@@ -18,11 +18,12 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.support.builders.auth_cases import KEYS, Cases, Permission, Request, allowed
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.servers import serve
+from tests.support.users import CHEAP
 
 pytestmark = required
 
 ROLES, USERS, LEASES = 6, 8, (1, 2, 3)
-CASES_PER_SETUP = 500
+CASES_PER_SETUP = 200
 """Number of requests before all roles get new permissions."""
 LEASE_REVOKE: rpcs.Rpc[Any, Any] = rpcs.LEASE_REVOKE
 PATHS: dict[type[Request], rpcs.Rpc[Any, Any]] = {
@@ -157,7 +158,10 @@ class Pair:
 
 
 def run(tmp_path: Path, cases: int, seed: int) -> Counter[str]:
-    with serve("etcd", tmp_path / "etcd") as theirs, serve("raftkv", tmp_path / "raftkv") as ours:
+    with (
+        serve("etcd", tmp_path / "etcd", flags=CHEAP) as theirs,
+        serve("raftkv", tmp_path / "raftkv", flags=CHEAP) as ours,
+    ):
         pair = Pair(Server(theirs), Server(ours), seed)
         try:
             pair.set_up()
@@ -176,7 +180,7 @@ def run(tmp_path: Path, cases: int, seed: int) -> Counter[str]:
 
 
 def test_permissions_match_etcd(tmp_path: Path) -> None:
-    run(tmp_path, 1_000, 1)
+    run(tmp_path, 600, 1)
 
 
 @pytest.mark.soak

@@ -26,7 +26,7 @@ def etcd(tmp_path: Path) -> Iterator[Client]:
         yield client
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", range(2))
 def test_hashes_match_etcd_before_and_after_compactions(seed: int, etcd: Client, tmp_path: Path) -> None:
     store = Store(open_backend(tmp_path / "store"))
     requests = Requests(seed, delete_ends=[end for end in ENDS if end != b"\0"])

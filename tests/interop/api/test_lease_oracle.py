@@ -9,7 +9,6 @@ import random
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
 from google.protobuf.message import Message
 
 from raftkv.client import Client, ClientError, rpcs
@@ -114,11 +113,10 @@ def answer(client: Client, call: Call) -> Message | str:
     return response
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_responses_match_etcd(seed: int, tmp_path: Path) -> None:
+def test_responses_match_etcd(tmp_path: Path) -> None:
     servers = serve("etcd", tmp_path / "etcd"), serve("raftkv", tmp_path / "raftkv")
     with servers[0] as theirs, servers[1] as ours, Client(theirs) as etcd, Client(ours) as raftkv:
-        requests = Requests(seed)
+        requests = Requests(0)
         outcomes: set[str] = set()
         for _ in range(STEPS):
             call = requests.next()

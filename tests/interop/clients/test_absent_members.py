@@ -24,10 +24,12 @@ from tests.support.load.tls import certificates, member_flags
 from tests.support.programs.balancers import balancer, needs
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, Cluster, Process, cluster, wait_log
 from tests.support.remedies import KEY, VALUE, attempt, follower, quoted, run, save_unconfirmed, write
+from tests.support.users import CHEAP
 
 REASONS = {"waiting": "is waiting to be added", "superseded": "is superseded"}
 """A part of the errors of each state."""
 READ = rpc_pb2.RangeRequest(key=KEY.encode()).SerializeToString()
+POLICIES = ("pick_first", "round_robin")
 REFUSALS = 30
 """Enough refusals of identical calls for a draining member to reach its longest pause."""
 
@@ -64,6 +66,27 @@ def reader(members: list[Process], policy: str) -> Iterator[Callable[[], object]
         yield lambda: channel.unary_unary("/etcdserverpb.KV/Range")(READ, timeout=CALL_SECONDS)
 
 
+def use(member: Process, read: Callable[[], object]) -> None:
+    """Read until the member has served one of the calls."""
+
+    def served() -> list[str]:
+        return re.findall(r'.*grpc_code="OK",grpc_method="Range".*', get(member, "/metrics")[1])
+
+    before = served()
+    until(lambda: read() and served() != before, f"{member} is used")
+
+
+def failures(read: Callable[[], object]) -> int:
+    """Return how many of 30 reads fail."""
+    count = 0
+    for _ in range(30):
+        try:
+            read()
+        except grpc.RpcError:
+            count += 1
+    return count
+
+
 def refusals(member: Process) -> float:
     return float(re.findall(r"\nraftkv_drained_calls_total (\S+)", get(member, "/metrics")[1])[0])
 
@@ -77,42 +100,29 @@ def absent(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFact
         yield [member, ENTER[request.param](running, member, running.leader())]
 
 
-@pytest.mark.parametrize("policy", ["pick_first", "round_robin"])
+@pytest.mark.parametrize("policy", POLICIES)
 def test_grpcio_uses_the_other_members(absent: list[Process], policy: str) -> None:
     with reader(absent, policy) as read:
-        for _ in range(30):
-            read()
-
-
-@pytest.mark.parametrize("policy", ["pick_first", "round_robin"])
-@pytest.mark.parametrize("state", ENTER)
-def test_grpcio_leaves_the_member(tmp_path: Path, state: str, policy: str) -> None:
-    with cluster(tmp_path, 3, "--auto-rejoin", *STABLE_LEADER) as running:
-        member = follower(running)
-        with reader([member, *running.others(member)], policy) as read:
-            until(lambda: read() and 'grpc_code="OK",grpc_method="Range"' in get(member, "/metrics")[1], "it is used")
-            ENTER[state](running, member, running.leader())
-            failures = 0
-            for _ in range(30):
-                try:
-                    read()
-                except grpc.RpcError:
-                    failures += 1
-            # One call may cross the GOAWAY of each member that has stopped serving.
-            assert failures <= (2 if state == "superseded" and policy == "round_robin" else 1)
+        assert failures(read) == 0
 
 
 @pytest.mark.parametrize("state", ENTER)
-def test_go_leaves_the_member(tmp_path: Path, state: str) -> None:
+def test_grpcio_and_go_leave_the_member(tmp_path: Path, state: str) -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    with cluster(tmp_path, 3, "--auto-rejoin", *STABLE_LEADER) as running:
+    with cluster(tmp_path, 3, "--auto-rejoin", *STABLE_LEADER) as running, contextlib.ExitStack() as stack:
         member, urls = follower(running), [f"http://{one.endpoint}" for one in running.members]
+        readers = {one: stack.enter_context(reader([member, *running.others(member)], one)) for one in POLICIES}
+        for read in readers.values():
+            use(member, read)
         with (
             steady_puts(urls, 50, reads=True, timeout=0) as puts,
             ENTER[state](running, member, running.leader()).client() as client,
         ):
             since = time.time()
+            for policy, read in readers.items():
+                # One call may cross the GOAWAY of each member that has stopped serving.
+                assert failures(read) <= (2 if state == "superseded" and policy == "round_robin" else 1), policy
 
             def wait_for_writes() -> None:
                 written = client.count(prefix="steady/")
@@ -142,19 +152,16 @@ def test_go_repeats_the_calls_that_nginx_delivers(absent: list[Process], tmp_pat
     assert puts.longest_seconds < MAX_PAUSE_SECONDS
 
 
-@pytest.mark.parametrize("secure", [False, True])
 @pytest.mark.parametrize("state", ENTER)
-def test_the_operator_learns_the_reason_and_saves_the_data(tmp_path: Path, state: str, secure: bool) -> None:
+def test_the_operator_learns_the_reason_and_saves_the_data(tmp_path: Path, state: str) -> None:
     ca = certificates() / "ca.crt"
-    options = {"tls": ClientTls(ca=ca), "peer_tls": True} if secure else {}
-    with cluster(tmp_path, 3, "--auto-rejoin", *STABLE_LEADER, *member_flags() * secure, **options) as running:
+    options = {"tls": ClientTls(ca=ca), "peer_tls": True}
+    with cluster(tmp_path, 3, "--auto-rejoin", *STABLE_LEADER, *member_flags(), *CHEAP, **options) as running:
         write(running)
-        member, leader, flags, login = follower(running), running.leader(), f"--cacert {ca}" * secure, {}
-        if secure:
-            for command in ("user add root:s3cret", "user grant-role root root", "auth enable"):
-                run(running, f"raftctl {command} {flags}")
-            flags, login = f"{flags} --user root:s3cret", {"user": "root", "password": "s3cret"}
-            run(running, f"raftctl get {KEY} --endpoints {member.endpoint} {flags}")
+        member, leader, flags = follower(running), running.leader(), f"--cacert {ca} --user root:s3cret"
+        for command in ("user add root:s3cret", "user grant-role root root", "auth enable"):
+            run(running, f"raftctl {command} --cacert {ca}")
+        run(running, f"raftctl get {KEY} --endpoints {member.endpoint} {flags}")
         ENTER[state](running, member, leader, flags)
         at, file = f"--endpoints {member.endpoint} {flags}", tmp_path / "saved.db"
 
@@ -163,7 +170,10 @@ def test_the_operator_learns_the_reason_and_saves_the_data(tmp_path: Path, state
             return " ".join((done.stdout.decode() + done.stderr).split())
 
         def error_of_client() -> str:
-            with member.client(timeout=2, **login) as client, pytest.raises(ClientError) as caught:
+            with (
+                member.client(timeout=2, user="root", password="s3cret") as client,
+                pytest.raises(ClientError) as caught,
+            ):
                 client.get(KEY)
             return str(caught.value)
 

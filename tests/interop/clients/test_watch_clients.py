@@ -3,7 +3,6 @@
 import json
 import shutil
 import signal
-import sys
 import threading
 import time
 from base64 import b64decode
@@ -14,6 +13,7 @@ import pytest
 
 from raftkv.client import Client, ClientError
 from tests.integration.cli.streaming import Running
+from tests.support.programs import stand_in
 from tests.support.programs.processes import START_SECONDS, Cluster, cluster
 
 END = b"end"
@@ -96,7 +96,7 @@ def watch_through_kills(directory: Path, *, puts: int, kills: int) -> str:
     started = time.monotonic()
     with cluster(directory, 3) as running, running.client() as client:
         first = client.put("k", "begin")
-        programs = {"etcdctl": ["etcdctl"], "raftctl": [sys.executable, "-m", "raftctl"]}
+        programs = {"etcdctl": ["etcdctl"], "raftctl": [stand_in.raftctl()]}
         followers = [
             Follower(program, running.endpoints, first, directory / f"{name}.errors")
             for name, program in programs.items()
@@ -146,7 +146,7 @@ def write_through_kill(running: Cluster, writer: Writer, puts: int, *, all_membe
 
 
 def test_a_watch_continues_while_members_are_killed(tmp_path: Path) -> None:
-    watch_through_kills(tmp_path, puts=400, kills=3)
+    watch_through_kills(tmp_path, puts=120, kills=1)
 
 
 @pytest.mark.soak

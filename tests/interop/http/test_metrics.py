@@ -146,6 +146,11 @@ def test_names_and_types_match_etcd(member: Process, tmp_path: Path) -> None:
 COMPARED = re.compile(r"etcd_mvcc_(put|delete|range|txn)_total|etcd_server_request_duration_seconds_count")
 
 
+def compared_values(endpoint: str) -> dict[str, float]:
+    # Parsing the whole page would take much longer than the calls.
+    return values("\n".join(filter(COMPARED.match, scrape(endpoint).splitlines())))
+
+
 def counted(endpoint: str) -> dict[str, dict[str, float]]:
     """Return how much each call increases the counters of operations and requests."""
     grown = {}
@@ -176,15 +181,11 @@ def counted(endpoint: str) -> dict[str, dict[str, float]]:
             "failed put": lambda: client.put("a", "1", lease=7),
             "revocation": lambda: client.revoke_lease(lease),
         }.items():
-            before = values(scrape(endpoint))
+            before = compared_values(endpoint)
             with contextlib.suppress(errors.EtcdError, ClientError):
                 call()
-            after = values(scrape(endpoint))
-            grown[name] = {
-                one: after[one] - before.get(one, 0)
-                for one in after
-                if COMPARED.match(one) and after[one] != before.get(one, 0)
-            }
+            after = compared_values(endpoint)
+            grown[name] = {one: more for one in after if (more := after[one] - before.get(one, 0))}
     return grown
 
 
@@ -193,6 +194,7 @@ def test_the_same_events_are_counted_as_in_etcd(member: Process, tmp_path: Path)
     with serve("etcd", tmp_path) as endpoint:
         etcd = counted(endpoint)
     assert counted(member.endpoint) == etcd
+    assert all(etcd.values())
 
 
 @required

@@ -21,7 +21,7 @@ from tests.interop.migration.sample_data import LEASES, REVOKED, change, fill
 from tests.support.builders.restoring import all_keys, changes, restored
 from tests.support.programs.etcd_programs import required, run, serving
 from tests.support.programs.processes import Cluster, Process
-from tests.support.programs.raftctl import raftctl
+from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 

@@ -159,7 +159,7 @@ GETS = [
     ("/registry/k00100", "/registry/k00200", "--count-only"),
     ("/large/2", "--print-value-only"),
     ("/large/2", "--hex"),
-    ("/registry/k09990", "--from-key", "-w", "json"),
+    ("/registry/k02990", "--from-key", "-w", "json"),
     ("/registry/k00042", "-w", "fields"),
     ("nothing",),
 ]

@@ -2,7 +2,6 @@
 
 import contextlib
 import os
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -11,10 +10,11 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.supervision.program import RAFTKV
-from raftkv.testing import MemberGroup, until
+from raftkv.testing import until
 from tests.support.guides import Shell, commands
-from tests.support.programs import etcd_build, nginx
+from tests.support.programs import etcd_build, nginx, stand_in
 from tests.support.programs.etcd_programs import ETCD, required
+from tests.support.programs.processes import Cluster
 from tests.support.programs.raftctl import environment
 from tests.support.programs.servers import serve, serve_members
 
@@ -25,7 +25,7 @@ FROM_ETCD, TO_ETCD, START_MIRROR, STOP_MIRROR = (command for command, _ in comma
 
 @pytest.fixture
 def shell(tmp_path: Path) -> Iterator[Shell]:
-    path = os.pathsep.join([str(etcd_build.DIRECTORY), str(Path(sys.executable).parent), os.environ["PATH"]])
+    path = stand_in.search_path(str(etcd_build.DIRECTORY), os.environ["PATH"])
     variables = environment(PATH=path, ETCDCTL_COMMAND_TIMEOUT="60s", ETCDCTL_DIAL_TIMEOUT="60s")
     with contextlib.closing(Shell(tmp_path, variables)) as shell:
         shell.run("set -e")
@@ -98,7 +98,7 @@ def test_a_mirror_keeps_sessions_and_frees_locks(source: str, destination: str, 
 
 @nginx.required
 def test_peers_replicate_through_nginx(tmp_path: Path) -> None:
-    with MemberGroup(2, directory=tmp_path, start=False) as group, contextlib.ExitStack() as stack:
+    with Cluster(tmp_path, 2) as group, contextlib.ExitStack() as stack:
         proxies = []
         for member in group.members:
             directory = tmp_path / f"proxy-{member.name}"
@@ -109,6 +109,6 @@ def test_peers_replicate_through_nginx(tmp_path: Path) -> None:
         for member in group.members:
             member.set_flag("--initial-cluster", ",".join(f"{one.name}={one.peer_url}" for one in group.members))
         group.start()
-        client = group.client()
+        client = stack.enter_context(group.client())
         until(lambda: client.put("large", bytes(1_200_000)), "a value above nginx's default limit is replicated")
         assert not any("too large" in proxy.errors() for proxy in proxies)

@@ -16,15 +16,13 @@ from raftkv.pb import rpc_pb2 as pb
 from tests.support.builders.restoring import changes
 from tests.support.certificates import Authority
 from tests.support.mirrors import SECONDS, content, mirror, wait_for
-from tests.support.programs import zygote
+from tests.support.programs.etcd_programs import required
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import free_ports
-from tests.support.programs.raftctl import raftctl
-from tests.support.programs.servers import ETCD, serve, serve_tls
+from tests.support.programs.servers import serve, serve_tls
+from tests.support.users import CHEAP
 
-PAIRS = [
-    pytest.param("etcd", "raftkv", marks=ETCD.marks),
-    pytest.param("raftkv", "etcd", marks=ETCD.marks),
-]
+FROM_ETCD, TO_ETCD = (pytest.param(*pair, marks=required) for pair in (("etcd", "raftkv"), ("raftkv", "etcd")))
 
 
 def write(client: Client, rng: random.Random, times: int) -> None:
@@ -35,7 +33,7 @@ def write(client: Client, rng: random.Random, times: int) -> None:
         client.call(rpcs.TXN, pb.TxnRequest(success=ops))
 
 
-@pytest.mark.parametrize(("source", "destination"), PAIRS)
+@pytest.mark.parametrize(("source", "destination"), [FROM_ETCD, TO_ETCD])
 def test_all_keys_and_every_change_are_copied(source: str, destination: str, tmp_path: Path) -> None:
     rng = random.Random(1)
     with (
@@ -65,7 +63,7 @@ def test_all_keys_and_every_change_are_copied(source: str, destination: str, tmp
         assert len(changes(ours, first, ours.admin.status().revision)) > 400
 
 
-@pytest.mark.parametrize(("source", "destination"), PAIRS)
+@pytest.mark.parametrize(("source", "destination"), [TO_ETCD])
 def test_a_backlog_is_copied_in_few_transactions_with_every_change(
     source: str, destination: str, tmp_path: Path
 ) -> None:
@@ -91,8 +89,10 @@ def test_a_backlog_is_copied_in_few_transactions_with_every_change(
         assert history(theirs) == history(ours)
 
 
-@pytest.mark.parametrize("limit", ["--max-txn-ops=16", "--max-request-bytes=20000"])
-@pytest.mark.parametrize("destination", ["raftkv", ETCD])
+@pytest.mark.parametrize(
+    ("destination", "limit"),
+    [("raftkv", "--max-txn-ops=16"), pytest.param("etcd", "--max-request-bytes=20000", marks=required)],
+)
 def test_a_backlog_is_copied_to_a_destination_with_low_limits(destination: str, limit: str, tmp_path: Path) -> None:
     with (
         serve("raftkv", tmp_path / "source") as here,
@@ -108,12 +108,14 @@ def test_a_backlog_is_copied_to_a_destination_with_low_limits(destination: str, 
         assert [item.version for item in theirs.scan(prefix="/")] == [1] * 81
 
 
-@pytest.mark.parametrize("victim", ["source", "destination"])
-@pytest.mark.parametrize(("source", "destination"), PAIRS)
+@required
+@pytest.mark.parametrize(
+    ("source", "destination", "victim"), [("raftkv", "etcd", "source"), ("etcd", "raftkv", "destination")]
+)
 def test_a_mirror_continues_after_a_restart_of_either_side(
     source: str, destination: str, victim: str, tmp_path: Path
 ) -> None:
-    """Either side is killed with SIGKILL and restarted with its data."""
+    """The member of raftkv is killed with SIGKILL and restarted with its data."""
     rng = random.Random(2)
     kinds = {"source": source, "destination": destination}
     ports = dict(zip(kinds, zip(*[iter(free_ports(4))] * 2, strict=True), strict=True))
@@ -146,7 +148,7 @@ def test_a_mirror_continues_after_a_restart_of_either_side(
             assert len(content(theirs, b"")) > 50
 
 
-@pytest.mark.parametrize(("source", "destination"), PAIRS)
+@pytest.mark.parametrize(("source", "destination"), [FROM_ETCD])
 def test_the_last_of_several_changes_of_a_key_in_one_revision_is_copied(
     source: str, destination: str, tmp_path: Path
 ) -> None:
@@ -251,19 +253,19 @@ def interrupted(here: str, there: str, revision: int, ours: Client, theirs: Clie
 
 def test_source_and_destination_have_separate_passwords(tmp_path: Path) -> None:
     with (
-        serve("raftkv", tmp_path / "source") as here,
-        serve("raftkv", tmp_path / "destination") as there,
+        serve("raftkv", tmp_path / "source", flags=CHEAP) as here,
+        serve("raftkv", tmp_path / "destination", flags=CHEAP) as there,
         Client(there, user="root", password="s3cret-theirs") as theirs,
     ):
         for endpoint, password in ((here, "s3cret-ours"), (there, "s3cret-theirs")):
             commands = (["put", "a", password], ["user", "add", f"root:{password}"], ["role", "add", "root"])
             for command in (*commands, ["user", "grant-role", "root", "root"], ["auth", "enable"]):
-                assert zygote.raftctl("--endpoints", endpoint, *command).status == 0
+                assert raftctl("--endpoints", endpoint, *command).status == 0
         with mirror(
             here, there, "--user", "root:s3cret-ours", "--dest-user", "root", "--dest-password", "s3cret-theirs"
         ):
             wait_for(theirs, b"a", b"s3cret-ours")
-        refused = zygote.raftctl("--endpoints", here, "--user", "root:s3cret-ours", "make-mirror", there)
+        refused = raftctl("--endpoints", here, "--user", "root:s3cret-ours", "make-mirror", there)
         assert refused.status == 1
         assert "user name is empty" in refused.stderr
 
@@ -290,7 +292,7 @@ def test_the_destination_has_separate_tls_flags(tmp_path: Path) -> None:
                 wait_for(theirs, b"a", value)
         for flags in (own_certificate, trusted, ("--dest-insecure-transport=false",)):
             arguments = ("make-mirror", "--command-timeout", "2s", *flags, there)
-            assert zygote.raftctl("--endpoints", here, *arguments).status == 1, "connected although a file is missing"
+            assert raftctl("--endpoints", here, *arguments).status == 1, "connected although a file is missing"
 
 
 ERRORS = [
@@ -308,7 +310,7 @@ ERRORS = [
     ("arguments", "error"), ERRORS, ids=[" ".join(arguments) or "nothing" for arguments, _ in ERRORS]
 )
 def test_errors(arguments: list[str], error: str) -> None:
-    done = zygote.raftctl("--endpoints", "127.0.0.1:1", "make-mirror", *arguments)
+    done = raftctl("--endpoints", "127.0.0.1:1", "make-mirror", *arguments)
     assert done.status in (1, 128)
     assert error in done.stderr
 

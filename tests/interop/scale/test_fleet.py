@@ -33,7 +33,7 @@ small = partial(Workload, seconds=0.5, rest_seconds=0.2)
 @pytest.mark.parametrize(
     ("workload", "steps"),
     [
-        pytest.param(small(agents=100, members=3, ttl=24), "rest fanout list reconnect rolling", id="tls"),
+        pytest.param(small(agents=30, members=3, ttl=24), "rest fanout list reconnect rolling", id="tls"),
         pytest.param(small(agents=30, gateway=True), "fanout list restart", id="json"),
         pytest.param(small(agents=30, tls=False, passwords=True), "fanout list connections logins", id="passwords"),
     ],

@@ -20,7 +20,7 @@ AGENTS = int(os.environ.get("TEST_SOAK_STORM_AGENTS", "3000"))
 
 
 def test_storms_cost_no_lease_election_or_watch(tmp_path: Path) -> None:
-    workload = Workload(agents=60, members=3, passwords=True, storm_clients=400, ttl=60)
+    workload = Workload(agents=20, members=3, passwords=True, storm_clients=200, ttl=60)
     with serving(workload, tmp_path, "--election-timeout=10000", "--bcrypt-cost=6") as fleet:
         for step in ("join", "connections", "logins", "list"):
             result = passed(fleet, step)

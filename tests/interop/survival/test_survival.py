@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from raftkv.supervision.program import RAFTKV
-from raftkv.testing import Cluster, Program
+from raftkv.testing import Program
 from tests.interop.survival.clients import GO_SURVIVOR
 from tests.interop.survival.faults import FAULTS, MEMORY_BYTES, Fault
 from tests.interop.survival.results import FLAWLESS, Results, Subject, worse
@@ -23,18 +23,12 @@ from tests.support.load import go_client
 from tests.support.load.outage import DEFAULT_TIMEOUTS
 from tests.support.programs import balancers
 from tests.support.programs.etcd_programs import ETCD, required
-from tests.support.programs.processes import Process
+from tests.support.programs.servers import ForkedCluster
 
 RUNS = 3
 IN_CI = ("lost quorum", "one disk stalls")
 
 pytestmark = [required, balancers.needs("nginx"), balancers.needs("haproxy")]
-
-
-class ForkedCluster(Cluster):
-    """On a busy machine, the imports of a new interpreter would make raftkv's outages longer than etcd's."""
-
-    member_class = Process
 
 
 def measure(program: Program, directory: Path, fault: Fault) -> Results:
@@ -43,6 +37,7 @@ def measure(program: Program, directory: Path, fault: Fault) -> Results:
             group = stack.enter_context(memory_group(MEMORY_BYTES))
             program = confined(program)
         size = 1 if fault.limited else 3
+        # On a busy machine, the imports of a new interpreter would make raftkv's outages longer than etcd's.
         cluster = ForkedCluster(size, flags=DEFAULT_TIMEOUTS, program=program, directory=directory, start=False)
         stack.enter_context(cluster)
         if fault.limited:

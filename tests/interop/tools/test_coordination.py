@@ -7,12 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.cli.locking import ETCDCTL, RAFTCTL, running, wait_queued
+from tests.integration.cli.locking import ETCDCTL, running, wait_queued
 from tests.support.programs.etcd_programs import required
 from tests.support.programs.processes import Cluster, cluster
 
 pytestmark = required
 TTL = 6
+RAFTCTL = ()
+"""`running` forks raftctl unless it gets another tool."""
 ORDERS = [(ETCDCTL, RAFTCTL), (RAFTCTL, ETCDCTL)]
 
 

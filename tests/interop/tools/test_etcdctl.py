@@ -4,16 +4,15 @@ import json
 import re
 import shlex
 from collections.abc import Callable, Iterator
-from pathlib import Path
 
 import pytest
 
 from raftkv import ETCD_API_VERSION
-from raftkv.client import Put
+from raftkv.client import Client, Put
 from tests.support.programs.etcd_programs import required
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import Cluster, cluster
 from tests.support.programs.raftctl import LONG_TIMEOUTS, Result, etcdctl, shared_errors
-from tests.support.programs.zygote import raftctl
 
 pytestmark = required
 
@@ -22,6 +21,12 @@ pytestmark = required
 def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     with cluster(tmp_path_factory.mktemp("cluster"), 3) as running:
         yield running
+
+
+@pytest.fixture(scope="module")
+def client(three: Cluster) -> Iterator[Client]:
+    with three.members[0].client() as client:
+        yield client
 
 
 type Tool = Callable[..., Result]
@@ -99,13 +104,13 @@ SILENT = {"get missing"}
 
 
 @pytest.mark.parametrize("command", COMMANDS.splitlines())
-def test_raftctl_prints_the_same_as_etcdctl(command: str, three: Cluster) -> None:
+def test_raftctl_prints_the_same_as_etcdctl(command: str, three: Cluster, client: Client) -> None:
     endpoint = three.members[0].endpoint
     answers = []
     for tool in (etcdctl, raftctl):
-        put = json.loads(run_raw(etcdctl, "put key value2 -w json", endpoint).stdout)
-        run(etcdctl, "put key later", endpoint)
-        answers.append(run(tool, command.format(revision=put["header"]["revision"]), endpoint))
+        revision = client.put("key", "value2")
+        client.put("key", "later")
+        answers.append(run(tool, command.format(revision=revision), endpoint))
     expected, found = answers
     assert found[:2] == expected[:2], answers
     assert bool(expected[1]) == (expected[0] == 0 and command not in SILENT), expected
@@ -149,11 +154,9 @@ def test_both_programs_show_the_same_error_for_a_repeated_compaction(three: Clus
         assert errors.decode().endswith("Error: etcdserver: mvcc: required revision has been compacted\n")
 
 
-def test_a_long_range_is_printed_completely_and_in_order(three: Cluster, tmp_path: Path) -> None:
-
-    with three.client() as client:
-        for first in range(0, 2_500, 100):
-            client.txn(then=[Put(f"/long/{number:05d}", "v") for number in range(first, first + 100)])
+def test_a_long_range_is_printed_completely_and_in_order(three: Cluster, client: Client) -> None:
+    for first in range(0, 2_500, 100):
+        client.txn(then=[Put(f"/long/{number:05d}", "v") for number in range(first, first + 100)])
     code, output, _ = run(raftctl, "get /long/ --prefix --keys-only", three.endpoints)
     assert code == 0
     keys = output.split()
