@@ -13,7 +13,7 @@ jobs:
     runs-on: ubuntu-24.04
     # .ci/install installs Debian's packages. Tests create network namespaces, mount disks and start a Docker engine in /tmp.
     container:
-      image: python:3.15-bookworm
+      image: python:3.15-trixie # The gcc of Debian 12 lacks C23, which the benchmarks use.
       options: --privileged --init --shm-size 4g
       volumes: [/tmp, "/usr/local/lib/android:/unused/android", "/usr/share/dotnet:/unused/dotnet"]
       # The checkout belongs to the runner's user, so git would refuse it in the container, which runs as root.

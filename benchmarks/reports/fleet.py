@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from matplotlib.figure import Figure
-from matplotlib.ticker import LogLocator
+lazy from matplotlib.figure import Figure
+lazy from matplotlib.ticker import LogLocator
 
 from benchmarks.reports import page
 from benchmarks.runner.fleet import Run

@@ -3,11 +3,11 @@
 import contextlib
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 
 from raftkv.client import Client
+from tests.support.programs import stand_in
 from tests.support.programs.raftctl import environment
 from tests.support.terminal import TERMINAL
 
@@ -19,7 +19,7 @@ def mirror(
     source: str, destination: str, *flags: str, stderr: int = subprocess.PIPE
 ) -> Iterator[subprocess.Popen[str]]:
     """Run a mirror, and check that it does not end by itself."""
-    command = [sys.executable, "-m", "raftctl", "--endpoints", source, "make-mirror", *flags, destination]
+    command = [stand_in.raftctl(), "--endpoints", source, "make-mirror", *flags, destination]
     variables = environment(**TERMINAL)
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=stderr, text=True, env=variables) as running:
         try:
