@@ -1,4 +1,4 @@
-"""Fixtures that run a test with both clients, against raftkv and against etcd."""
+"""Fixtures that run a test with both clients."""
 
 import contextlib
 import re
@@ -10,14 +10,7 @@ import pytest
 from raftkv.client import Client, Namespace
 from tests.support.blocking import EventLoop
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.servers import KINDS, serve
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Leave `AsyncClient` on etcd to the soak tests. `Client` is generated from it, and sends the same requests."""
-    params = item.callspec.params if hasattr(item, "callspec") else {}
-    if params.get("connect") == "aio" and params.get("kind") == "etcd":
-        item.add_marker(pytest.mark.soak)
+from tests.support.programs.servers import serve
 
 
 @pytest.fixture(params=["sync", "aio"])
@@ -36,10 +29,10 @@ def connect(request: pytest.FixtureRequest) -> Iterator[Callable[..., Client]]:
         yield create
 
 
-@pytest.fixture(scope="module", params=KINDS)
+@pytest.fixture(scope="module")
 def kind(request: pytest.FixtureRequest) -> str:
-    """The server to test against: raftkv or etcd."""
-    return str(request.param)
+    """The server to test against: raftkv, and also etcd for a test with `ALSO_ON_ETCD`."""
+    return getattr(request, "param", "raftkv")
 
 
 @pytest.fixture(scope="module")

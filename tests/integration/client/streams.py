@@ -9,10 +9,21 @@ from concurrent.futures import Future
 from typing import Any
 from unittest import mock
 
+import pytest
+
 from raftkv.client import AsyncWatch, Client, Item, Namespace, Watch
 from raftkv.testing import until
 from tests.support.blocking import EventLoop
 from tests.support.programs.processes import CALL_SECONDS
+from tests.support.programs.servers import KINDS
+
+ALSO_ON_ETCD = pytest.mark.parametrize("kind", KINDS, indirect=True)
+"""Marks a test of something that depends on what the server responds."""
+
+
+def one_client_each(name: str, first: object, second: object) -> pytest.MarkDecorator:
+    """Mark a slow test to run with `Client` for one value of a parameter, and with `AsyncClient` for the other."""
+    return pytest.mark.parametrize(("connect", name), [("sync", first), ("aio", second)], indirect=["connect"])
 
 
 def background[T](function: Callable[..., T], *arguments: Any, **options: Any) -> Future[T]:

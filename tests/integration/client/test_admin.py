@@ -13,6 +13,7 @@ from raftkv import errors
 from raftkv.client import Admin, Alarm, Auth, Client, ClientError, Permission, Refused, Unavailable
 from raftkv.client._sync.keyspace import Keyspace
 from raftkv.pb import rpc_pb2
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.faults.faulty import blackhole, empty, faulty, silence
 from tests.support.programs.processes import free_ports
 from tests.support.programs.servers import serve
@@ -68,6 +69,7 @@ def test_each_method_honours_its_timeout(connect: Connect, tmp_path: Path, stage
                 assert isinstance(result.exception(30), ClientError | TimeoutError)
 
 
+@ALSO_ON_ETCD
 def test_maintenance(client: Client, live: str, tmp_path: Path) -> None:
     admin, revision = client.admin, client.put("k", "v")
     (member,) = admin.members(linearizable=True)
@@ -89,6 +91,7 @@ def test_maintenance(client: Client, live: str, tmp_path: Path) -> None:
             refused()
 
 
+@ALSO_ON_ETCD
 def test_members(client: Client) -> None:
     # etcd derives the ID from the URL and the current second, and refuses the ID of a removed member.
     added = client.admin.add_member(f"http://127.0.0.1:{free_ports(1)[0]}", learner=True)
@@ -100,6 +103,7 @@ def test_members(client: Client) -> None:
     assert len(client.admin.members()) == 1
 
 
+@ALSO_ON_ETCD
 def test_users_and_roles(connect: Connect, kind: str, tmp_path: Path) -> None:
     with serve(kind, tmp_path, flags=["--bcrypt-cost", "4"]) as endpoint:
         auth = connect(endpoint, user="root", password="s3cret").auth

@@ -15,12 +15,13 @@ from raftkv.pb import v3lock_pb2
 from raftkv.testing import Cluster, MemberProcess, until
 from tests.integration.client.streams import background, both_clients, gauge, values
 from tests.support.programs.balancers import balancer, needs
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import CALL_SECONDS
 
 
 @pytest.fixture
 def three() -> Iterator[Cluster]:
-    with Cluster(3) as running:
+    with ForkingCluster(3) as running:
         running.wait_ready()
         yield running
 
@@ -83,7 +84,7 @@ def test_watches_leave_a_frozen_member(three: Cluster) -> None:
 
 @pytest.mark.parametrize("kind", [0, 1], ids=["Client", "AsyncClient"])
 def test_the_old_connection_closes_after_its_last_call(kind: int) -> None:
-    with Cluster(1) as cluster, both_clients(cluster.endpoints) as clients:
+    with ForkingCluster(1) as cluster, both_clients(cluster.endpoints) as clients:
         client, member = clients[kind], cluster.members[0]
         lock = rpcs.Rpc("/v3lockpb.Lock/Lock", v3lock_pb2.LockRequest, v3lock_pb2.LockResponse)
         first, second = (client.lease(600).id for _ in range(2))

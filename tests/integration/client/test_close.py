@@ -13,10 +13,11 @@ import pytest
 from raftkv.client import AsyncClient, Client, Closed, LockLost, Lost, Namespace
 from raftkv.client._async import claims as async_claims
 from raftkv.client._sync import claims as sync_claims
+from tests.integration.client import programs
 from tests.integration.client.programs import WAIT_SECONDS, run, services, started
 from tests.integration.client.streams import background, queued
+from tests.support.programs import stand_in
 from tests.support.programs.processes import cluster
-from tests.support.programs.servers import serve
 
 PATIENT = """
 from raftkv.client._async import claims as asynchronous
@@ -25,13 +26,6 @@ for claims in (asynchronous, blocking):
     claims.CLOSE_SECONDS, claims.GRACE_SECONDS = 60, 30
 """
 """Code that lets `close` succeed on a loaded machine."""
-
-
-@pytest.fixture(scope="module")
-def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The kind of server does not matter here."""
-    with serve("raftkv", tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
 
 
 @pytest.fixture
@@ -82,11 +76,12 @@ def test_a_service_that_stops_is_neither_leader_nor_candidate(
         process.wait(WAIT_SECONDS)
         return candidates(others)
 
+    forked = stand_in.program(programs.__name__, (services.__name__,))
     with contextlib.ExitStack() as stack:
         copies = []
         for name in "abc":
             code = f"{PATIENT}\nfrom {services.__name__} import *\n{program}(*{(live, prefix, name, way)!r})"
-            copies.append(stack.enter_context(started("-c", code)))
+            copies.append(stack.enter_context(started("-IS", str(forked), code)))
             queued(others, "job", len(copies))
         first, second, third = copies
         assert first.stdout.readline() == "leading\n"

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 
 from raftkv.client import Client, Conflict, DecodeError, Delete, Get, GetRange, Key, LockLost, Put, Txn, codecs
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.servers import serve
 
@@ -67,6 +68,7 @@ def test_stm_spans_namespaces_and_notices_their_changes(keys, numbers, names):
     assert (seen, contents(keys)) == (["Ann", "Annabel"], {"names/b": b"Annabel", "numbers/a": b"7"})
 
 
+@ALSO_ON_ETCD
 @pytest.mark.parametrize("codec", [codecs.INTEGER, codecs.JSON], ids=["integer", "json"])
 def test_recipes_are_not_among_the_data_of_a_namespace(keys, codec):
     app = keys.namespace(codec=codec)
@@ -100,6 +102,7 @@ def test_a_batch_of_hidden_events_reports_their_revision(numbers):
         assert (batch.events, batch.revision) == ([], held.token)
 
 
+@ALSO_ON_ETCD
 def test_locks_with_the_names_of_etcd_are_left_out_but_data_that_resembles_them_is_not(keys, numbers):
     with keys.lease(LONG) as lease, keys.lock("numbers/l").acquire(), keys.election("numbers/e").campaign("me"):
         numbers.put(f"services/{lease.id:x}", 80, lease=lease)

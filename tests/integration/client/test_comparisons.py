@@ -10,6 +10,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, Codec, Get, Key, LockLost, OutcomeUnknown, Put, Txn, codecs
 from tests.integration.client.programs import WAIT_SECONDS
+from tests.integration.client.streams import ALSO_ON_ETCD
 
 
 class Point:
@@ -109,6 +110,7 @@ def test_a_transaction_may_have_as_many_operations_as_the_server_allows(keys, fo
         numbers.txn(when=[*equal, Key("more").value == 5])
 
 
+@ALSO_ON_ETCD
 def test_a_transaction_may_be_nested_as_deeply_as_the_server_allows(keys):
     numbers, deepest = keys.namespace(codec=codecs.INTEGER), Put("ran", 1)
     keys.put("k", "5\n")

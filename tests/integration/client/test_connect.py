@@ -12,6 +12,7 @@ import pytest
 from raftkv.client import Client, ClientTls, NotConnected
 from raftkv.testing.links import CLIENTS
 from raftkv.testing.proxies import Proxies
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.certificates import Authority
 from tests.support.faults.faulty import blackhole, empty, faulty, refusing
 from tests.support.programs.servers import serve_members
@@ -42,6 +43,7 @@ def test_tls_works_across_a_slow_link(connect: Connect, secured: Secured, round_
         undo()
 
 
+@ALSO_ON_ETCD
 def test_an_error_names_what_is_wrong_with_tls(connect: Connect, secured: Secured, tmp_path: Path) -> None:
     endpoint, tls, _ = secured
     cases = {

@@ -9,12 +9,13 @@ import pytest
 
 from raftkv.client import LeadershipLost, Namespace, codecs
 from raftkv.testing import until
-from tests.integration.client.streams import background, compacting_before_the_next_watch, queued
+from tests.integration.client.streams import ALSO_ON_ETCD, background, compacting_before_the_next_watch, queued
 from tests.support.programs.processes import CALL_SECONDS
 
 type Keys = Namespace[bytes]
 
 
+@ALSO_ON_ETCD
 def test_a_leader_campaigns_proclaims_and_resigns(keys: Keys) -> None:
     election = keys.election("post", ttl=60)
     assert election.leader() is None
@@ -71,6 +72,7 @@ def test_terms_go_on_after_a_lost_term_and_a_lost_candidacy(keys: Keys) -> None:
     assert election.leader() is None
 
 
+@ALSO_ON_ETCD
 def test_an_observer_gets_every_leader_in_order(keys: Keys) -> None:
     election = keys.election("seen", ttl=60)
     with contextlib.closing(election.observe(timeout=CALL_SECONDS)) as observed:

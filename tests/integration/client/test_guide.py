@@ -14,10 +14,12 @@ import pytest
 
 from raftkv.client import Client
 from raftkv.testing import until
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.client_guide import EXAMPLES, FURTHER_CALLS, GUIDE, printed, write_certificates
 from tests.support.programs.servers import serve
 
 
+@ALSO_ON_ETCD
 @pytest.mark.parametrize("examples", [EXAMPLES, [FURTHER_CALLS]], ids=["page", "further calls"])
 def test_the_examples_print_what_their_comments_say(
     examples: list[str], kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

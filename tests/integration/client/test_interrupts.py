@@ -4,7 +4,7 @@ Guarantees: safe-client.
 """
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,21 +15,16 @@ from tests.integration.client.programs import WAIT_SECONDS, eventually, interrup
 from tests.support.programs.servers import serve
 
 
-@pytest.fixture(scope="module")
-def live(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """The kind of server does not matter here."""
-    with serve("raftkv", tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
-
-
 @pytest.mark.parametrize("count", [100, pytest.param(5000, marks=pytest.mark.soak)])
 def test_nothing_stays_held_after_exceptions_at_random_moments(live: str, prefix: str, count: int) -> None:
     # grpcio logs that it is running during the final fork.
     run(interrupts.at_random, live, prefix, count, quiet=False, seconds=800)
 
 
-def test_nothing_stays_held_after_an_exception_anywhere_in_the_client(live: str, prefix: str, tmp_path: Path) -> None:
-    run(interrupts.in_client, live, prefix, str(tmp_path / "snapshot"))
+def test_nothing_stays_held_after_an_exception_anywhere_in_the_client(prefix: str, tmp_path: Path) -> None:
+    # In a store that other tests have filled, each snapshot would take longer, and have more places to interrupt.
+    with serve("raftkv", tmp_path) as endpoint:
+        run(interrupts.in_client, endpoint, prefix, str(tmp_path / "snapshot"))
 
 
 def test_an_exception_anywhere_in_a_call_arrives_and_blocks_no_other_thread(live: str, prefix: str) -> None:

@@ -31,6 +31,7 @@ from raftkv.client import (
 from raftkv.client._core.paging import Pages
 from raftkv.pb import rpc_pb2
 from raftkv.protocol.status import Code
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.faults.faulty import faulty, refusing, silence
 from tests.support.programs.processes import CALL_SECONDS
 
@@ -57,6 +58,7 @@ def test_a_key_that_is_not_utf_8_can_be_used_as_it_is_returned(keys: Namespace[b
     assert keys.delete(name) == 1
 
 
+@ALSO_ON_ETCD
 def test_ranges(keys: Namespace[bytes]) -> None:
     names = fill(keys, 5)
     limited = keys.range(prefix="", limit=2)
@@ -71,6 +73,7 @@ def test_ranges(keys: Namespace[bytes]) -> None:
     assert (old.count, old.revision, keys.count(revision=old.revision)) == (5, limited.revision, 5)
 
 
+@ALSO_ON_ETCD
 def test_the_limit_applies_after_sorting(keys: Namespace[bytes]) -> None:
     for name, value in ("c0", "a0", "d0", "b0", "d0", "d1", "b4", "a2", "c3", "c3", "c3"):
         keys.put(name, value)
@@ -118,6 +121,7 @@ def test_a_scan_raises_if_the_client_is_closed(client: Client, keys: Namespace[b
         list(names)
 
 
+@ALSO_ON_ETCD
 def test_raw_calls(client: Client, keys: Namespace[bytes], prefix: str) -> None:
     names = fill(keys, 100, b"x" * 100)
     put = client.call(rpcs.PUT, rpc_pb2.PutRequest(key=f"{prefix}000".encode(), prev_kv=True))
@@ -168,6 +172,7 @@ def test_codecs(keys: Namespace[bytes], codec: Codec[Any], value: object, stored
     assert (caught.value.key, caught.value.stored) == ("k", b"\xff")
 
 
+@ALSO_ON_ETCD
 def test_errors_have_the_classes_of_etcd_and_of_the_client(client: Client) -> None:
     calls: dict[type[errors.EtcdError], Callable[[], object]] = {
         errors.FutureRev: lambda: client.admin.compact(1 << 60),
@@ -182,6 +187,7 @@ def test_errors_have_the_classes_of_etcd_and_of_the_client(client: Client) -> No
         assert caught.value.code is kind.CODE
 
 
+@ALSO_ON_ETCD
 @pytest.mark.parametrize("size", [1_600_000, 3_000_000, 20_000_000])
 def test_a_put_that_is_too_large_is_refused(keys: Namespace[bytes], size: int) -> None:
     with pytest.raises(Refused, match=r"too large|larger than max") as caught:

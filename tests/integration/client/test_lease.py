@@ -5,7 +5,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, LeaseLost, Namespace
 from raftkv.testing import until
-from tests.integration.client.streams import background, both_clients
+from tests.integration.client.streams import ALSO_ON_ETCD, background, both_clients
 from tests.support.programs.processes import CALL_SECONDS
 
 type Keys = Namespace[bytes]
@@ -21,6 +21,7 @@ def test_a_lease_outlives_its_ttl_only_inside_a_block(live: str) -> None:
         assert [lease.lost for lease in (first, second, *unused)] == [False, False, True, True]
 
 
+@ALSO_ON_ETCD
 def test_the_end_of_a_block_deletes_the_keys(keys: Keys) -> None:
     with keys.lease(60) as lease:
         keys.put("k", "v", lease=lease)
@@ -34,6 +35,7 @@ def test_the_end_of_a_block_deletes_the_keys(keys: Keys) -> None:
         keys.put("k", "v", lease=lease)
 
 
+@ALSO_ON_ETCD
 def test_a_revoked_lease_is_reported_and_the_others_go_on(keys: Keys) -> None:
     with keys.lease(60) as other, keys.lease(3) as lease:
         keys.revoke_lease(lease.id)

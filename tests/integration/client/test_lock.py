@@ -15,6 +15,7 @@ import pytest
 from raftkv.client import AsyncClient, Client, HeldLock, LockLost, Namespace, Put, codecs
 from raftkv.testing import until
 from tests.integration.client.streams import (
+    ALSO_ON_ETCD,
     background,
     compact,
     compacting_before_the_next_watch,
@@ -45,6 +46,7 @@ def test_a_lock_uses_the_keys_of_etcds_clients(keys: Keys) -> None:
     assert held.lease.id not in keys.lease_ids()
 
 
+@ALSO_ON_ETCD
 def test_locks_are_granted_in_order_with_increasing_tokens(keys: Keys) -> None:
     order: list[int] = []
 

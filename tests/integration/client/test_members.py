@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.client import Client, NotConnected, OutcomeUnknown, Unavailable
 from raftkv.testing import MemberGroup, until
+from tests.integration.client.streams import ALSO_ON_ETCD, one_client_each
 from tests.support.programs.processes import CALL_SECONDS, cluster
 from tests.support.programs.servers import serve_members
 
@@ -25,7 +26,7 @@ def three(kind: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Membe
         yield running
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@one_client_each("role", "leader", "follower")
 def test_a_read_moves_on_from_a_frozen_member(connect: Connect, three: MemberGroup, role: str) -> None:
     frozen = three.leader() if role == "leader" else three.followers()[0]
     client = connect([member.endpoint for member in (frozen, *three.others(frozen))])
@@ -54,7 +55,8 @@ def test_a_client_that_follows_the_members_leaves_the_only_one_it_was_given(
             given.signal(signal.SIGCONT)
 
 
-@pytest.mark.parametrize("role", ["leader", "follower"])
+@ALSO_ON_ETCD
+@one_client_each("role", "leader", "follower")
 def test_no_write_is_applied_twice_or_denied_wrongly_during_a_graceful_stop(
     connect: Connect, three: MemberGroup, kind: str, prefix: str, role: str
 ) -> None:
@@ -89,6 +91,7 @@ def test_no_write_is_applied_twice_or_denied_wrongly_during_a_graceful_stop(
     assert not unknown or kind == "etcd"
 
 
+@ALSO_ON_ETCD
 def test_a_learner_is_skipped_and_replaced_members_are_followed(
     connect: Connect, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,4 +1,4 @@
-"""`mirror`, with both clients, against raftkv and etcd."""
+"""`mirror`, with both clients."""
 
 import gc
 import signal
@@ -28,12 +28,14 @@ from raftkv.client import (
 )
 from raftkv.client._core.scope import Scope
 from raftkv.testing import until
+from tests.integration.client.streams import ALSO_ON_ETCD, both_clients
 from tests.support.faults.interceptor import Interceptor
-from tests.support.programs.etcd_programs import etcd_cluster
-from tests.support.programs.processes import CALL_SECONDS, cluster, free_ports
-from tests.support.programs.servers import SLOW_KINDS, serve
+from tests.support.programs.processes import CALL_SECONDS, free_ports
+from tests.support.programs.servers import SLOW_KINDS, serve, serve_members
+from tests.support.users import CHEAP
 
 
+@ALSO_ON_ETCD
 def test_is_complete_at_once_and_follows_only_its_prefix(keys):
     for first in range(0, 300, 100):
         keys.txn(then=[Put(f"c/{number:03}", "old") for number in range(first, first + 100)])
@@ -126,6 +128,7 @@ def test_an_outage_does_not_hide_an_undecodable_value(connect, live, keys, prefi
             assert (str(problem).count("'bad'"), problem.key) == (1, "bad")
 
 
+@ALSO_ON_ETCD
 def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, client, keys, prefix):
     keys.txn(then=[Put("kept", "1"), Put("deleted", "1")])
     with Interceptor(live) as proxy, connect(proxy.endpoint).mirror(prefix) as mirror:
@@ -148,16 +151,15 @@ def test_reports_an_outage_and_lists_again_after_a_compaction(connect, live, cli
 
 
 @pytest.mark.parametrize("kind", SLOW_KINDS)
-def test_reports_that_its_only_member_is_frozen(connect, kind, tmp_path):
-    with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 1) as running:
-        client = connect(running.endpoints)
-        with client.mirror() as mirror:
-            client.put("a", "1")
-            until(lambda: "a" in mirror)
-            running.members[0].pause()
-            until(lambda: mirror.problem is not None, seconds=CALL_SECONDS / 2)
-            running.members[0].signal(signal.SIGCONT)
-            until(lambda: mirror.problem is None)
+def test_reports_that_its_only_member_is_frozen(kind, tmp_path):
+    with serve_members(kind, tmp_path, 1) as running, both_clients(running.endpoints) as clients:
+        mirrors = [client.mirror() for client in clients]
+        clients[0].put("a", "1")
+        until(lambda: all("a" in mirror for mirror in mirrors))
+        running.members[0].pause()
+        until(lambda: all(mirror.problem is not None for mirror in mirrors), seconds=CALL_SECONDS / 2)
+        running.members[0].signal(signal.SIGCONT)
+        until(lambda: all(mirror.problem is None for mirror in mirrors))
 
 
 @pytest.mark.parametrize("closed", ["mirror", "client"])
@@ -189,7 +191,7 @@ def test_closing_ends_a_loop_over_views(keys, waiting):
 
 
 def test_raises_once_the_server_refuses_its_watch(connect, kind, tmp_path):
-    with (cluster if kind == "raftkv" else etcd_cluster)(tmp_path, 1) as running:
+    with serve_members(kind, tmp_path, 1, *CHEAP) as running:
         password, auth = "s3cret", connect(running.endpoints).auth
         for name in ("root", "reader"):
             auth.add_role(name)

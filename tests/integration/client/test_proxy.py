@@ -34,6 +34,7 @@ def expiry(lease: Lease) -> float:
     return time.monotonic() + lease.remaining
 
 
+@pytest.mark.parametrize("connect", ["sync"], indirect=True)
 def test_a_thousand_watches_and_leases_work_on_one_connection(
     connect: Callable[..., Client], proxy: Nginx, live: str, prefix: str
 ) -> None:

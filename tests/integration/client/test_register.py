@@ -1,4 +1,4 @@
-"""`register`, with both clients, against raftkv and etcd."""
+"""`register`, with both clients."""
 
 import contextlib
 import gc
@@ -7,6 +7,7 @@ import pytest
 
 from raftkv.client import Closed, Refused, codecs
 from raftkv.testing import until
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.faults.interceptor import Interceptor
 from tests.support.programs.processes import CALL_SECONDS
 
@@ -40,6 +41,7 @@ def test_invalid_arguments_raise_at_once(keys):
     assert keys.count() == 0
 
 
+@ALSO_ON_ETCD
 def test_returns_with_the_latest_value_after_a_deletion_or_a_revocation(keys):
     with keys.register("web", "old", ttl=LONG) as registration:
         registration.update("new")

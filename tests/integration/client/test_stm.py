@@ -10,6 +10,7 @@ from raftkv import errors
 from raftkv.client import AsyncClient, AsyncTransaction, Client, Namespace, OutcomeUnknown, Transaction, codecs
 from raftkv.client._async.connections import AsyncConnections
 from raftkv.pb import rpc_pb2
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.faults.faulty import close, faulty
 from tests.support.programs.processes import CALL_SECONDS
 
@@ -17,6 +18,7 @@ ACCOUNTS = 4
 START = 100
 
 
+@ALSO_ON_ETCD
 def test_reads_are_repeatable_and_include_own_writes(keys: Namespace[bytes]) -> None:
     runs: list[list[bytes | None]] = []
     keys.put("a", "1")

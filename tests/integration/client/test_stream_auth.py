@@ -7,7 +7,7 @@ import pytest
 from raftkv import errors
 from raftkv.client import Client, Namespace
 from raftkv.testing import until
-from tests.integration.client.streams import both_clients, compact, values
+from tests.integration.client.streams import ALSO_ON_ETCD, both_clients, compact, values
 from tests.support import users
 from tests.support.programs.processes import CALL_SECONDS
 from tests.support.programs.servers import serve
@@ -34,6 +34,7 @@ def end_tokens(root: Client) -> None:
     root.auth.change_password("ann", users.PASSWORD)
 
 
+@ALSO_ON_ETCD
 def test_a_denied_watch_ends_alone(connect: Callable[..., Client], root: Client) -> None:
     ann = connect(root.endpoints, **ANN)
     with ann.watch("/ann/k") as watch:
@@ -44,6 +45,7 @@ def test_a_denied_watch_ends_alone(connect: Callable[..., Client], root: Client)
         assert values(watch, 1) == [b"v"]
 
 
+@ALSO_ON_ETCD
 def test_a_new_watch_with_an_old_token_does_not_end_the_others(ann: Namespace[bytes], root: Client) -> None:
     with ann.watch("k") as old:
         for number in range(5):

@@ -12,22 +12,28 @@ from pathlib import Path
 import pytest
 
 from raftkv.client import Client, ClientError, LeadershipLost, Unavailable
-from raftkv.supervision.program import RAFTKV
-from raftkv.testing import Cluster, MemberGroup, MemberProcess, until
-from tests.integration.client.streams import background, both_clients, compact, queued, values, wait_for_progress
+from raftkv.testing import MemberGroup, MemberProcess, until
+from tests.integration.client.streams import (
+    ALSO_ON_ETCD,
+    background,
+    both_clients,
+    compact,
+    queued,
+    values,
+    wait_for_progress,
+)
 from tests.support import users
-from tests.support.programs.etcd_programs import ETCD
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.servers import SLOW_KINDS
+from tests.support.programs.servers import SLOW_KINDS, serve_members
 
-PROGRAMS = {"etcd": ETCD, "raftkv": RAFTKV}
 PROMPT_SECONDS = 30.0
 """Limit of what takes a few seconds, on a busy machine. tests/unit/client checks the exact times."""
 
 
 @pytest.fixture(scope="module")
 def shared(kind: str, tmp_path_factory: pytest.TempPathFactory) -> Iterator[MemberGroup]:
-    with MemberGroup(3, program=PROGRAMS[kind], directory=tmp_path_factory.mktemp("cluster")) as running:
+    with serve_members(kind, tmp_path_factory.mktemp("cluster"), 3) as running:
         yield running
 
 
@@ -74,7 +80,7 @@ def test_streams_leave_a_failed_leader(cluster: MemberGroup, fault: Callable[...
 
 def test_streams_leave_a_partitioned_leader(tmp_path: Path) -> None:
     """The proxies between the members understand only raftkv's protocol, so this does not run against etcd."""
-    with Cluster(3, directory=tmp_path) as cluster:
+    with ForkingCluster(3, directory=tmp_path) as cluster:
         check_moving_away(cluster, cluster.isolate, "")
 
 
@@ -99,6 +105,7 @@ def test_a_watch_delivers_each_event_once_while_its_only_member_restarts(cluster
         assert [values(watch, 1) for watch in idle] == [[b"at last"]] * 2
 
 
+@ALSO_ON_ETCD
 def test_terms_and_observers_go_on_after_the_leader_is_killed(cluster: MemberGroup, prefix: str) -> None:
     leader = cluster.leader()
     with both_clients(beginning_with(leader, cluster)) as clients, contextlib.ExitStack() as stack:
@@ -164,7 +171,7 @@ def test_every_wait_times_out_while_the_cluster_is_frozen(cluster: MemberGroup, 
 
 @pytest.mark.parametrize("kind", SLOW_KINDS)
 def test_watches_survive_the_loss_of_the_quorum_and_of_their_token(kind: str, tmp_path: Path) -> None:
-    with MemberGroup(2, flags=users.CHEAP, program=PROGRAMS[kind], directory=tmp_path) as cluster:
+    with serve_members(kind, tmp_path, 2, *users.CHEAP) as cluster:
         survivor, (lost,) = cluster.leader(), cluster.followers()
         with survivor.client(timeout=CALL_SECONDS) as client:
             users.set_up(client)

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from raftkv.client import Client, Conflict, Delete, Get, GetRange, Key, LockLost, Namespace, Put, Txn, codecs
+from tests.integration.client.streams import ALSO_ON_ETCD
 from tests.support.programs.processes import CALL_SECONDS
 
 
@@ -25,6 +26,7 @@ def test_conditions_on_one_key(keys: Namespace[bytes]) -> None:
     assert not any(keys.txn(then=[Txn(when=[key.exists, one]) for one in false]).results)
 
 
+@ALSO_ON_ETCD
 def test_conditions_on_a_missing_key(keys: Namespace[bytes]) -> None:
     key = Key("k")
     assert keys.txn(when=[key.missing, key.version == 0, key.revision == 0, key.create_revision < 1, key.lease == 0])
@@ -52,6 +54,7 @@ def test_a_transaction_runs_one_branch_in_one_revision(keys: Namespace[bytes]) -
     assert (bool(second), second.results, second.revision) == (False, [item], first.revision)
 
 
+@ALSO_ON_ETCD
 def test_nested_conditions_refer_to_the_store_before_the_transaction(keys: Namespace[bytes]) -> None:
     inner = Txn(when=[Key("a").exists], then=[Put("b", "then")], otherwise=[Put("b", "otherwise"), Get("a")])
     outer = keys.txn(then=[Put("a", "1"), inner])

@@ -21,7 +21,7 @@ from raftkv.client import (
     codecs,
 )
 from raftkv.client._async.watch_stream import MAX_BUFFER_BYTES
-from tests.integration.client.streams import background, compact, gauge, values, wait_for_watchers
+from tests.integration.client.streams import ALSO_ON_ETCD, background, compact, gauge, values, wait_for_watchers
 from tests.support.faults.faulty import refusing
 from tests.support.programs.processes import CALL_SECONDS
 
@@ -70,6 +70,7 @@ def test_a_watch_from_an_old_revision_with_filters(keys: Keys) -> None:
         assert values(watch, 1) == [None]
 
 
+@ALSO_ON_ETCD
 def test_a_watch_from_a_future_revision_does_not_hold_back_progress(keys: Keys) -> None:
     """A server reports no progress on a stream while one of its watchers starts in the future."""
     first = keys.put("k", "0")
@@ -84,6 +85,7 @@ def test_a_watch_from_a_future_revision_does_not_hold_back_progress(keys: Keys) 
         assert values(future, 1) == [b"3"]
 
 
+@ALSO_ON_ETCD
 def test_a_watch_of_compacted_history_ends_alone(client: Client, keys: Keys) -> None:
     first, last = keys.put("old", "1"), keys.put("old", "2")
     client.admin.compact(last)
@@ -99,6 +101,7 @@ def test_a_watch_of_compacted_history_ends_alone(client: Client, keys: Keys) -> 
         assert other.next_batch(CALL_SECONDS).revision == last
 
 
+@ALSO_ON_ETCD
 def test_a_refused_watch_raises_the_reason_and_ends_alone(keys: Keys) -> None:
     with keys.watch("k") as other:
         with pytest.raises(Refused, match="range is empty"):

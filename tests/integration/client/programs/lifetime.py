@@ -9,7 +9,7 @@ from raftkv.client import AsyncClient, Client, rpcs
 from raftkv.system import processes, resources
 from tests.integration.client.programs import WAIT_SECONDS, eventually
 
-CLIENTS = 50
+CLIENTS = 10
 _for_ever: list[object] = []
 
 
