@@ -8,21 +8,15 @@ from typing import Any
 import pytest
 
 from raftkv.client._core.tls import ClientTls
-from raftkv.testing import Cluster, Loopback, MemberGroup, Ports
+from raftkv.testing import Loopback, MemberGroup, Ports
 from tests.support.certificates import Authority
 from tests.support.programs.etcd_programs import etcd_cluster, required
-from tests.support.programs.processes import Process, cluster
+from tests.support.programs.processes import cluster
 
 ETCD = pytest.param("etcd", marks=required)
 KINDS = [ETCD, "raftkv"]
 SLOW_KINDS = [pytest.param("etcd", marks=[required, pytest.mark.soak]), "raftkv"]
 """`KINDS` for slow tests, with etcd only in `make test SUITE=soak`."""
-
-
-class ForkedCluster(Cluster):
-    """`raftkv.testing.Cluster` with all its faults, whose members are forked and searched for secrets."""
-
-    member_class = Process
 
 
 def serve_members(

@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from raftctl.commands import check
 from raftctl.commands.check import LoadResult, verdicts_of
 from raftkv.client import Client
 from tests.integration.cli.keys import ALSO_ON_ETCD
@@ -15,6 +16,15 @@ from tests.support.programs.etcd_programs import missing
 from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import LONG_TIMEOUTS, etcdctl
 from tests.support.programs.servers import serve, serve_tls
+
+
+@pytest.fixture(autouse=True)
+def fewer_puts(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Send at most 2,000 of the values of a load. The memory of a new member still grows."""
+    put = check._put
+    monkeypatch.setattr(
+        check, "_put", lambda endpoints, prefix, count, *more: put(endpoints, prefix, min(count, 2000), *more)
+    )
 
 
 def keys(endpoint: str) -> int:

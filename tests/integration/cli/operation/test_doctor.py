@@ -20,8 +20,9 @@ from raftkv.system import signals
 from raftkv.testing import Cluster, MemberGroup, until
 from tests.integration.cluster.store_files import flip_bit
 from tests.support.certificates import Authority
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.in_process import raftctl
-from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, ForkedCluster, serve, serve_members
+from tests.support.programs.servers import ETCD, KINDS, SLOW_KINDS, serve, serve_members
 from tests.support.remedies import advised, doctor, writing
 from tests.support.users import CHEAP
 
@@ -36,7 +37,7 @@ def problems(report: dict[str, Any]) -> list[str]:
 
 @pytest.fixture(scope="module")
 def running() -> Iterator[Cluster]:
-    with ForkedCluster(flags=[*CALM, "--auto-rejoin"]) as cluster:
+    with ForkingCluster(flags=[*CALM, "--auto-rejoin"]) as cluster:
         yield cluster
 
 

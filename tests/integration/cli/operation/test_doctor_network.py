@@ -7,8 +7,8 @@ import pytest
 
 from raftkv.admin.doctor.remedies import Remedy
 from raftkv.testing import Cluster
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import STABLE_LEADER
-from tests.support.programs.servers import ForkedCluster
 from tests.support.remedies import advised, run, wait_gone, writing
 
 
@@ -29,7 +29,7 @@ def test_a_full_link_gets_more_bandwidth() -> None:
 
 
 def test_a_distant_leader_hands_over() -> None:
-    with ForkedCluster(flags=STABLE_LEADER) as three:
+    with ForkingCluster(flags=STABLE_LEADER) as three:
         distant = three.leader()
         three.delay(0.2, distant, three.others(distant))
         three.delay(0.2, three.others(distant), distant)

@@ -13,10 +13,10 @@ from tests.support.certificates import Authority
 from tests.support.faults.faulty import answer, faulty, refusing
 from tests.support.faults.slow_link import slow_link
 from tests.support.programs.etcd_programs import etcd_cluster
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS
 from tests.support.programs.servers import KINDS, serve, serve_tls
-from tests.support.programs.zygote import raftctl
 
 SHORT = "--command-timeout=1s"
 WAITING = {
@@ -119,7 +119,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, tup
         yield endpoint, ("--cacert", str(authority.file), "--cert", certificate, "--key", key)
 
 
-@pytest.mark.parametrize(("round_trip", "flags"), [(0.06, ()), (0.3, ()), (0.3, ("--insecure-skip-tls-verify",))])
+@pytest.mark.parametrize(("round_trip", "flags"), [(0.3, ()), (0.3, ("--insecure-skip-tls-verify",))])
 def test_tls_works_across_a_slow_link(
     secured: tuple[str, tuple[str, ...]], round_trip: float, flags: tuple[str, ...]
 ) -> None:

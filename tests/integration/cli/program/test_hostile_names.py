@@ -21,7 +21,7 @@ from raftctl.session import FORMATS
 from raftkv.client import Client, rpcs
 from raftkv.pb import rpc_pb2
 from raftkv.testing import MemberGroup, Program, until
-from tests.support.programs import zygote
+from tests.support.programs import in_process, zygote
 from tests.support.programs.etcd_programs import ETCD, required
 from tests.support.programs.processes import consecutive_ports
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
@@ -247,7 +247,7 @@ def test_names_stay_text(tmp_path: Path) -> None:
     """Guarantees: inert-input."""
     directory, archive = tmp_path / LEGAL, (tmp_path / "archive").as_uri()
     directory.mkdir()
-    assert zygote.raftctl("backup", "init", archive).status == 0
+    assert in_process.raftctl("backup", "init", archive).status == 0
     program = Program((sys.executable, "-c", _WITH_STORED_NAME))
     group = MemberGroup(1, flags=["--backup-url", archive], program=program, directory=tmp_path, start=False)
     with serving(group, directory, f"{LEGAL}\u202e") as (client, values):
@@ -260,9 +260,11 @@ def test_names_stay_text(tmp_path: Path) -> None:
         metadata = {"name": HOSTILE, "deletionTimestamp": "2026-01-01T00:00:00Z"}
         client.put(terminating, json.dumps({"apiVersion": "example.com/v1", "kind": "Trap", "metadata": metadata}))
         (directory / "export").write_bytes(
-            zygote.raftctl("export", "/s/", "--endpoints", str(values["endpoint"])).stdout
+            in_process.raftctl("export", "/s/", "--endpoints", str(values["endpoint"])).stdout
         )
-        until(lambda: b"from" in zygote.raftctl("backup", "list", archive).stdout, "the archive has a restore point")
+        until(
+            lambda: b"from" in in_process.raftctl("backup", "list", archive).stdout, "the archive has a restore point"
+        )
         screens = list(
             run(
                 _STEPS + _NAMING_STEPS.lstrip("\n"), values | {"archive": archive, "terminating": terminating}, tmp_path

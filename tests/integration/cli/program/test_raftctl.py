@@ -22,12 +22,14 @@ from raftctl.main import raftctl as command_line
 from raftkv import ETCD_API_VERSION, __version__
 from raftkv.admin.commands import wal
 from raftkv.client import Client
+from tests.integration.cli.keys import ALSO_ON_ETCD
 from tests.support.certificates import Authority
 from tests.support.faults.faulty import answer, blackhole, close, faulty, refusing, silence
+from tests.support.programs import stand_in, zygote
+from tests.support.programs.in_process import raftctl as run
 from tests.support.programs.raftctl import BOUND_SECONDS, LONG_TIMEOUTS, Result, environment
 from tests.support.programs.raftctl import raftctl as run_from_scratch
-from tests.support.programs.servers import KINDS, serve, serve_tls
-from tests.support.programs.zygote import raftctl as run
+from tests.support.programs.servers import serve_tls
 
 
 def commands(group: click.Group = command_line, path: str = "raftctl") -> Iterator[tuple[str, click.Command]]:
@@ -48,12 +50,6 @@ def commands(group: click.Group = command_line, path: str = "raftctl") -> Iterat
 
 COMMANDS = dict(commands())
 TERMINAL = {"TERM": "dumb", "COLUMNS": "100"}
-
-
-@pytest.fixture(scope="module", params=KINDS)
-def live(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with serve(request.param, tmp_path_factory.mktemp("server")) as endpoint:
-        yield endpoint
 
 
 @pytest.mark.parametrize("path", COMMANDS)
@@ -131,7 +127,7 @@ def test_version() -> None:
 
 def test_a_command_without_arguments_shows_its_help() -> None:
     for arguments in ((), ("member",), ("endpoint",)):
-        result = run_from_scratch(*arguments)
+        result = run(*arguments)
         assert (result.status, result.stderr) == (0, "")
         assert result.stdout == run(*arguments, "--help").stdout
 
@@ -250,7 +246,6 @@ def test_endpoints_can_be_unix_sockets(tmp_path: Path) -> None:
         server.stop(None).wait()
 
 
-@pytest.mark.parametrize("live", ["raftkv"], indirect=True)
 def test_a_tls_error_is_reported_in_one_line_per_endpoint(tmp_path: Path, live: str) -> None:
     """The log lines of gRPC, such as "Handshake failed", are not printed."""
     authority, other = Authority(tmp_path / "ca"), Authority(tmp_path / "other")
@@ -272,9 +267,11 @@ def test_a_tls_error_is_reported_in_one_line_per_endpoint(tmp_path: Path, live: 
         }
 
         def connect(arguments: list[str]) -> Result:
-            return run_from_scratch("--command-timeout", "3s", "--endpoints", *arguments, "get", "a")
+            # Only a new interpreter can show gRPC's log. It has lines about each failed handshake.
+            runner = run_from_scratch if str(other.file) in arguments else zygote.raftctl
+            return runner("--command-timeout", "3s", "--endpoints", *arguments, "get", "a")
 
-        with ThreadPoolExecutor(3) as pool:
+        with ThreadPoolExecutor(len(cases)) as pool:
             for (reason, arguments), done in zip(cases.items(), pool.map(connect, cases.values()), strict=True):
                 detail, last = done.stderr.splitlines()
                 assert detail.startswith(reason)
@@ -340,6 +337,7 @@ def test_an_unsupported_output_format_is_reported_before_anything_is_written(liv
     assert run("--endpoints", live, "get", "unwritten").stdout == b""
 
 
+@ALSO_ON_ETCD
 def test_txn_compares_leases_and_rejects_unknown_operators(live: str) -> None:
     matching = run("--endpoints", live, "txn", stdin=b'lease("no") = "0"\n\nput \'it is\' "a\\n"\n\n\n')
     # Like etcd, it treats the lease of a missing key as 0.
@@ -357,7 +355,7 @@ def test_txn_reads_from_a_file(live: str, tmp_path: Path) -> None:
     file.write_bytes(b"\nput file 1\n\n\n")
     with file.open("rb") as source:
         done = subprocess.run(
-            [sys.executable, "-m", "raftctl", "--endpoints", live, "txn"],
+            [stand_in.raftctl(), "--endpoints", live, "txn"],
             stdin=source,
             capture_output=True,
             env=environment(),
@@ -369,7 +367,7 @@ def test_txn_reads_from_a_file(live: str, tmp_path: Path) -> None:
 
 def start(*arguments: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
-        [sys.executable, "-m", "raftctl", *arguments],
+        [stand_in.raftctl(), *arguments],
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -395,6 +393,7 @@ def test_a_large_range_is_streamed_at_one_revision(live: str) -> None:
     assert set(lines[1::2]) == {value + b"\n"}
 
 
+@ALSO_ON_ETCD
 def test_a_streamed_range_respects_the_limit(live: str) -> None:
     with Client(live, timeout=30.0) as client, stored_keys(client, b"v") as count:
         arguments = ["--endpoints", live, "get", "stream/", "--prefix", "--keys-only"]

@@ -13,6 +13,7 @@ import pytest
 
 from raftkv.system.stdio import run_command
 from raftkv.testing import InProcessMember, until
+from tests.support.programs.in_process import raftctl
 from tests.support.programs.raftctl import BOUND_SECONDS, environment
 
 VALUE = b"v" * 500_000
@@ -55,14 +56,12 @@ def test_a_failed_stream_is_reported(variables: dict[str, str], line: str, statu
     assert (process.returncode, printed) == (status, errors)
 
 
-def test_a_password_in_another_encoding_is_refused(variables: dict[str, str]) -> None:
-    with start("raftctl user add name --interactive=false", variables) as process:
-        printed = process.communicate("sécret\n".encode("latin-1"), timeout=BOUND_SECONDS)[1]
-    assert process.returncode == 128
-    assert printed == b"Error: the password on standard input is not in the encoding UTF-8: save it as UTF-8\n"
-    with start("raftctl user add name:$(printf 's\\351cret')", variables) as process:
-        printed = process.communicate(timeout=BOUND_SECONDS)[1]
-    assert printed == b"Error: a name, password or URL is not valid UTF-8: convert it with iconv\n"
+def test_a_password_in_another_encoding_is_refused() -> None:
+    password, add = "sécret".encode("latin-1"), ("--endpoints=127.0.0.1:1", "user", "add")
+    error = "Error: the password on standard input is not in the encoding UTF-8: save it as UTF-8\n"
+    assert raftctl(*add, "name", "--interactive=false", stdin=password + b"\n") == (128, b"", error)
+    error = "Error: a name, password or URL is not valid UTF-8: convert it with iconv\n"
+    assert raftctl(*add, f"name:{password.decode(errors='surrogateescape')}").stderr == error
 
 
 def test_a_closed_pipe_ends_a_command_that_writes_in_a_thread(variables: dict[str, str]) -> None:
