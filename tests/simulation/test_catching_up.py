@@ -452,6 +452,7 @@ def test_a_sole_member_publishes_its_name_before_it_lists_or_adds_members(
         assert [member.name for member in members if member.clientURLs] == [one.machines[0].config.name]
 
 
+@pytest.mark.plain_python("replaces a method")
 def test_a_watch_that_has_waited_for_a_quorum_is_served(
     cluster: SimulatedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
