@@ -78,7 +78,7 @@ def inject(directory: Path, seed: str, number: int) -> set[str]:
 
 
 def test_20_faults(tmp_path: Path) -> None:
-    """A busy machine causes elections, so only `test_500_faults` counts them."""
+    """A busy machine causes elections, so only `test_500_faults` limits their number."""
 
     def has_rejoined() -> bool:
         if not any(one.outcome == "rejoined" for one in results):
@@ -92,6 +92,8 @@ def test_20_faults(tmp_path: Path) -> None:
         # Where a fault hits the log depends on the timing, and damage in its tail needs no rejoin.
         until(has_rejoined, "a member has rejoined")
     print(cluster.summary, report(results), sep="\n")
+    # The writes follow each other, so an election can interrupt only one.
+    assert [one for one in results if len(one.failures) > one.elections] == []
     assert {one.outcome for one in results} >= {"rewritten", "repaired", "rejoined"}
 
 

@@ -113,14 +113,14 @@ def test_round_robin_skips_a_member_until_it_serves(tmp_path: Path) -> None:
                 channel.unary_unary(RANGE)(OLD_READ, CALL_SECONDS)
 
 
-@pytest.mark.soak
-def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all(tmp_path: Path) -> None:
+@pytest.mark.parametrize("eager", [True, pytest.param(False, marks=pytest.mark.soak)])
+def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all(tmp_path: Path, eager: bool) -> None:
     """The others start later than the connection's wait, and the request timeout of 6 s, would allow."""
     with Cluster(tmp_path, 3, "--election-timeout", "500") as three:
         first, *others = three.members
         for seconds in (START_WAIT_SECONDS + 1, 7.0):
             first.start()
-            with connect(first, eager=False) as channel:
+            with connect(first, eager=eager) as channel:
                 request = pb.PutRequest(key=b"k").SerializeToString()
                 put = channel.unary_unary(PUT).future(request, CALL_SECONDS, (("hasleader", "true"),))
                 late = channel.unary_unary(PUT).future(pb.PutRequest(key=b"late").SerializeToString(), seconds)
@@ -135,10 +135,11 @@ def test_a_put_at_the_first_member_waits_for_the_others_and_for_a_restart_of_all
 
 
 @pytest.mark.parametrize(
-    ("state", "calls", "max_waiting", "min_served"), [("catching-up", 200, 48, 20), ("starting", 40, 12, 4)]
+    ("state", "value_bytes", "calls", "max_waiting", "min_served"),
+    [("catching-up", MIB, 200, 48, 20), ("starting", MIB, 200, 12, 4), ("starting", 60_000, 680, 210, 100)],
 )
 def test_calls_that_wait_stay_within_the_memory_budget(
-    tmp_path: Path, state: str, calls: int, max_waiting: int, min_served: int
+    tmp_path: Path, state: str, value_bytes: int, calls: int, max_waiting: int, min_served: int
 ) -> None:
     """The budget is 96 MiB. Calls get half of it, or an eighth at a starting member, which authenticates nobody.
 
@@ -153,7 +154,7 @@ def test_calls_that_wait_stay_within_the_memory_budget(
         member.start()
         if state == "catching-up":
             member.wait_started()
-        request = pb.PutRequest(key=b"k", value=bytes(MIB)).SerializeToString()
+        request = pb.PutRequest(key=b"k", value=bytes(value_bytes)).SerializeToString()
         channels = [stack.enter_context(connect(member)) for _ in range(4)]
         waiting = [one.unary_unary(PUT).future(request, CALL_SECONDS) for one in channels for _ in range(calls // 4)]
         until(lambda: sum(not put.done() for put in waiting) <= max_waiting, "the excess calls are refused")
@@ -167,7 +168,7 @@ def test_calls_that_wait_stay_within_the_memory_budget(
         refusals = {(put.code(), put.details().partition(",")[0]) for put in waiting if put.exception()}
         assert {code for code, _ in refusals} == {grpc.StatusCode.UNAVAILABLE}
         # A large unauthenticated request is refused before it has arrived.
-        cause = "bytes of requests" if state == "starting" else "calls are waiting"
+        cause = "bytes of requests" if (state, value_bytes) == ("starting", MIB) else "calls are waiting"
         assert any(text.startswith(f"raftkv: too many {cause}") for _, text in refusals)
         assert "load.evictor" not in member.log()
         assert sum(put.exception() is None for put in waiting) >= min_served
