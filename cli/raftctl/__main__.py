@@ -18,8 +18,15 @@ import atexit
 import gc
 import os
 
+_LASTING = ("check", "console", "elect", "lease", "lock", "make-mirror", "top", "watch")
+"""The commands that may run until they are stopped."""
 _LAZY_PACKAGES = {"click", "google", "grpc", "raftctl", "raftkv", *sys.stdlib_module_names}
 """The packages whose imports may all be deferred. Others may rely on the side effects of theirs."""
+
+
+def _may_last(words: list[str]) -> bool:
+    """Return whether a word is the name of a lasting command, or abbreviates one. It may also be an argument."""
+    return any(name.startswith(word) for word in words if word for name in _LASTING)
 
 
 def _may_be_lazy(importer: str | None, *_: object) -> bool:
@@ -31,8 +38,10 @@ def main() -> None:
     """Run raftctl and exit, without the work that would add a third to the time of a short command."""
     # Imports create many objects and hardly any garbage. The collector is enabled again when the command is loaded.
     gc.disable()
-    sys.set_lazy_imports_filter(_may_be_lazy)
-    sys.set_lazy_imports("all")
+    # A lasting command imports at once, because a deployment may delete its files while it runs.
+    if not _may_last(sys.argv[1:]):
+        sys.set_lazy_imports_filter(_may_be_lazy)
+        sys.set_lazy_imports("all")
     import raftctl.main
 
     # Skip the destruction of all modules. Exit handlers run in reverse order, so this follows those of the command.
