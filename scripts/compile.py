@@ -108,7 +108,7 @@ SIMULATOR = (
     "simulation/world/threads simulation/world/transport simulation/world/trigger",
 )
 """Additional modules that a simulation uses. replica/persistence/snapshot_files and simulation/clients/members are
-missing because mypyc 2.4 compiles them incorrectly."""
+missing because mypyc has compiled them incorrectly."""
 
 MYPY_SETTINGS = f"""
 [mypy]

@@ -21,10 +21,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import NamedTuple
 lazy import ctypes
 
-lazy import psutil
-
 from raftkv.system.processes import is_stopped
 from raftkv.system.signals import SIGCONT, SIGKILL, SIGSTOP
+
+if sys.platform != "linux":
+    lazy import psutil
 
 if sys.platform == "win32":
     from raftkv.system import windows

@@ -13,9 +13,10 @@ lazy import atexit
 lazy import ctypes
 lazy import signal
 
-lazy import psutil
-
 from raftkv.system.platforms import UnsupportedSystem, require_unix
+
+if sys.platform != "linux":
+    lazy import psutil
 
 _DIE_WITH_PARENT = """\
 import ctypes, os, sys

@@ -10,7 +10,8 @@ from collections.abc import Collection
 lazy import asyncio
 lazy import random
 
-lazy import psutil
+if sys.platform != "linux":
+    lazy import psutil
 
 _CLOSED_STATES = (7, 8)
 """Linux's numbers of the TCP states CLOSE and CLOSE_WAIT: the peer reset the connection or closed its half."""

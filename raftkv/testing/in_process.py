@@ -4,6 +4,7 @@ import asyncio
 import os
 import tempfile
 from collections.abc import Sequence
+from typing import TYPE_CHECKING
 
 from raftkv.server.config.flags import parse
 from raftkv.system import clocks
@@ -11,7 +12,9 @@ from raftkv.testing.addresses import LOOPBACK, Address, reserved_ports
 from raftkv.testing.endpoints import Endpoints
 from raftkv.testing.loop_thread import LoopThread
 from raftkv.testing.waiting import WAIT_TIMEOUT_SECONDS
-lazy from raftkv.server.member import MemberServer
+
+if TYPE_CHECKING:
+    from raftkv.server.member import MemberServer
 
 
 class InProcessMember(Endpoints):
@@ -28,6 +31,9 @@ class InProcessMember(Endpoints):
         Raises:
             ConfigError, StartError: a flag is not valid.
         """
+        # freezegun would resolve a lazy import, and the server would then keep the frozen clocks.
+        from raftkv.server.member import MemberServer
+
         super().__init__()
         try:
             data = self._exit.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))

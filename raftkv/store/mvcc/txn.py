@@ -159,7 +159,7 @@ class TxnExecutor:
                 operations.append((_DELETE, op.request_delete_range))
                 self._writes.append((_DELETE, op.request_delete_range))
             else:
-                # A separate statement, because mypyc 2.4 cannot compile this `yield from` inside the call below.
+                # A separate statement, because mypyc cannot compile this `yield from` inside the call below.
                 nested = yield from self._decide(view, op.request_txn)
                 operations.append((_TXN, nested))
             yield OPERATION_COST

@@ -63,6 +63,23 @@ def test_the_blocking_client_does_not_import_the_other_one_or_the_server() -> No
     assert "raftkv.client._async" not in loaded
 
 
+READ_ALL_NAMES = """
+import inspect, sys
+sys.modules["psutil"] = None if sys.platform == "linux" else __import__("psutil")
+import raftkv.client, raftkv.embed, raftkv.testing
+for name, module in list(sys.modules.items()):
+    if name.startswith("raftkv"):
+        inspect.getmembers(module)
+print(*sys.modules)
+"""
+
+
+@pytest.mark.slow
+def test_a_tool_that_reads_all_names_needs_no_other_library_and_loads_no_server() -> None:
+    """freezegun does that, with the clocks frozen. It resolves each lazy import."""
+    assert "raftkv.replica" not in run(READ_ALL_NAMES).split()
+
+
 def test_each_exported_name_exists_and_no_other() -> None:
     assert all(hasattr(client, name) and name in dir(client) for name in client.__all__)
     with pytest.raises(AttributeError, match="Clint"):

@@ -27,6 +27,7 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
 @pytest.fixture(params=[sys.platform, "darwin"], ids=["native", "psutil"])
 def system(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(processes, "sys", SimpleNamespace(platform=request.param))
+    monkeypatch.setattr(processes, "psutil", psutil, raising=False)
 
 
 @needs_proc
@@ -47,6 +48,7 @@ def test_a_running_process_does_not_count_as_stopped_if_its_state_is_hidden(
     child: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processes, "sys", SimpleNamespace(platform="darwin"))
+    monkeypatch.setattr(processes, "psutil", psutil, raising=False)
     monkeypatch.setattr(psutil.Process, "status", Mock(side_effect=psutil.AccessDenied))
     assert not is_stopped(child.pid)
 

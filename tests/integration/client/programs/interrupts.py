@@ -208,8 +208,7 @@ def in_client(endpoint: str, prefix: str, path: str) -> None:
     kept: list[object] = []
 
     def matters(frame: FrameType, event: str) -> bool:
-        # Leave out the entries of generators, because closing one looks the same. That runs no signal handler, and
-        # Python 3.11 would skip the generator's `finally` if the profiler raised an exception there.
+        # Leave out the entries of generators, because closing one looks the same. That runs no signal handler.
         if event == "call" and frame.f_code.co_flags & inspect.CO_GENERATOR:
             return False
         module = frame.f_globals.get("__name__", "")
