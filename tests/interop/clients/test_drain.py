@@ -16,8 +16,8 @@ from tests.support.load import go_client
 from tests.support.load.steady_puts import STEADY, steady_puts
 from tests.support.load.tls import certificates, member_flags
 from tests.support.programs import processes
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import wait_log
-from tests.support.programs.servers import ForkedCluster
 
 DRAIN_SECONDS = 4.0
 """Time for which the client writes afterwards. It is longer than 100 attempts without delays would take."""
@@ -31,7 +31,7 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
     ca = certificates() / "ca.crt" if tls else None
     flags = member_flags() if tls else []
     trust = ClientTls(ca=ca) if tls else None
-    with ForkedCluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster:
+    with ForkingCluster(3, flags=flags, tls=trust, peer_tls=tls) as cluster:
         victim = cluster.followers()[0]
         urls = [f"{'https' if tls else 'http'}://{member.direct_endpoint}" for member in cluster.members]
         with (
@@ -50,7 +50,7 @@ def test_no_put_fails_once_the_member_drains_its_clients(stalled: bool, tls: boo
 def test_puts_wait_for_a_quorum_if_all_members_drain(endpoints: int) -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    with ForkedCluster(3) as cluster:
+    with ForkingCluster(3) as cluster:
         urls = [f"http://{member.direct_endpoint}" for member in cluster.members[:endpoints]]
         with steady_puts(urls, 5, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.partition(*cluster.members):
             until(lambda: all("draining clients" in member.log() for member in cluster.members), "all members drain")
@@ -63,7 +63,7 @@ def test_puts_wait_for_a_quorum_if_all_members_drain(endpoints: int) -> None:
 def test_puts_outlast_the_timeout_of_a_request_at_a_member_that_does_not_drain() -> None:
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    with ForkedCluster(2) as cluster:
+    with ForkingCluster(2) as cluster:
         member = cluster.followers()[0]
         urls = [f"http://{member.direct_endpoint}"]
         with steady_puts(urls, 5, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.isolate(member):
@@ -77,7 +77,7 @@ def test_puts_are_not_forwarded_to_a_silent_leader() -> None:
     """The follower keeps its leader for at least 3 s, and a forwarded put would time out after 11 s."""
     if reason := go_client.missing(STEADY):
         pytest.skip(reason)
-    with ForkedCluster(2, flags=["--heartbeat-interval=50", "--election-timeout=3000"]) as cluster:
+    with ForkingCluster(2, flags=["--heartbeat-interval=50", "--election-timeout=3000"]) as cluster:
         urls = [f"http://{cluster.followers()[0].direct_endpoint}"]
         with steady_puts(urls, 10, timeout=WAIT_TIMEOUT_SECONDS) as puts, cluster.pause(cluster.leader()):
             since = time.time() + 2.0
@@ -110,7 +110,7 @@ def test_no_put_fails_because_a_member_is_repaired() -> None:
         pytest.skip(reason)
     ca, value = certificates() / "ca.crt", b"the value that is damaged on disk"
     flags = [*member_flags(), "--scrub-interval=200ms"]
-    with ForkedCluster(3, flags=flags, tls=ClientTls(ca=ca), peer_tls=True) as cluster:
+    with ForkingCluster(3, flags=flags, tls=ClientTls(ca=ca), peer_tls=True) as cluster:
         victim = cluster.followers()[0]
         cluster.client().put("bad", value.decode())
 

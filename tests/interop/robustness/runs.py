@@ -25,8 +25,8 @@ from raftkv.testing.checkers.violation import Violation
 from raftkv.testing.workload.verdict import common_log
 from tests.integration.partition.cluster import WHOLE_LOG
 from tests.support.programs.etcd_build import build_program
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import CALL_SECONDS
-from tests.support.programs.servers import ForkedCluster
 
 SOURCES = Path(__file__).with_name("checker")
 TRAFFIC = ("EtcdPut", "EtcdPutDeleteLease", "EtcdDelete", "Kubernetes", "KubernetesCreateDelete")
@@ -113,7 +113,7 @@ def record(directory: Path, traffic: str, faults: Sequence[str], load: Load, pro
         TimeoutError, MemberExited: the cluster did not recover.
     """
     flags = (*WHOLE_LOG, "--watch-progress-notify-interval", "100ms")
-    with ForkedCluster(flags=flags, directory=directory / "members", program=program) as cluster:
+    with ForkingCluster(flags=flags, directory=directory / "members", program=program) as cluster:
         ids = {member: member.id for member in cluster.members}
         with _traffic(directory, f"-traffic={traffic}", f"-endpoints={cluster.endpoints}", *load.flags) as now:
 

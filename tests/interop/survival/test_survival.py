@@ -23,7 +23,7 @@ from tests.support.load import go_client
 from tests.support.load.outage import DEFAULT_TIMEOUTS
 from tests.support.programs import balancers
 from tests.support.programs.etcd_programs import ETCD, required
-from tests.support.programs.servers import ForkedCluster
+from tests.support.programs.forking import ForkingCluster
 
 RUNS = 3
 IN_CI = ("lost quorum", "one disk stalls")
@@ -38,7 +38,7 @@ def measure(program: Program, directory: Path, fault: Fault) -> Results:
             program = confined(program)
         size = 1 if fault.limited else 3
         # On a busy machine, the imports of a new interpreter would make raftkv's outages longer than etcd's.
-        cluster = ForkedCluster(size, flags=DEFAULT_TIMEOUTS, program=program, directory=directory, start=False)
+        cluster = ForkingCluster(size, flags=DEFAULT_TIMEOUTS, program=program, directory=directory, start=False)
         stack.enter_context(cluster)
         if fault.limited:
             group.confine(cluster.members[0])

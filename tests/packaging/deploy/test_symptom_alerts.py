@@ -22,8 +22,8 @@ from raftkv.testing import MemberProcess, until
 from tests.packaging.deploy.alert_rules import RULES, RULES_FILE, needs_prometheus, promtool
 from tests.support.load.grpc_protocol import RANGE
 from tests.support.programs.control_plane import STORE_FLAGS, ControlPlane
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import CALL_SECONDS, STABLE_LEADER, START_SECONDS, cluster
-from tests.support.programs.servers import ForkedCluster
 from tests.support.users import CHEAP, call, set_up
 
 pytestmark = needs_prometheus
@@ -110,7 +110,7 @@ def test_every_get_has_a_stale_token_or_a_future_revision(tmp_path: Path, error:
 
 
 def test_puts_take_210_ms(tmp_path: Path) -> None:
-    with ForkedCluster(1) as one, one.members[0].client(timeout=CALL_SECONDS) as client:
+    with ForkingCluster(1) as one, one.members[0].client(timeout=CALL_SECONDS) as client:
         recording = Recording(tmp_path, one.members)
         with one.slow_disk(one.members[0], 0.21):
             for _ in recording.minutes(8):
@@ -179,7 +179,7 @@ def test_expected_errors_and_a_single_failure_are_quiet(tmp_path: Path) -> None:
 
 
 def test_drained_attempts_are_not_failures(tmp_path: Path) -> None:
-    with ForkedCluster(3) as three:
+    with ForkingCluster(3) as three:
         member = three.followers()[0]
         with grpc.insecure_channel(member.endpoint, [("grpc.primary_user_agent", USER_AGENT)]) as channel:
             put = channel.unary_unary("/etcdserverpb.KV/Put", rpc_pb2.PutRequest.SerializeToString)

@@ -15,8 +15,8 @@ from raftkv.pb import rpc_pb2 as pb
 from raftkv.pb.health_pb2 import HealthCheckResponse
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import wait_log
-from tests.support.programs.servers import ForkedCluster
 from tests.support.programs.zygote import raftctl
 from tests.support.watching import SECONDS, Stream
 
@@ -31,7 +31,7 @@ USE_ANOTHER = "raftkv: use another member, because this member"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with ForkedCluster(3) as three:
+    with ForkingCluster(3) as three:
         three.client().put("key", "before")
         three.wait_ready()
         yield three
@@ -154,7 +154,7 @@ def test_a_member_with_a_stalled_disk(cluster: Cluster) -> None:
 @pytest.mark.parametrize(("size", "fault"), [(1, "stalled"), (2, "cut off")])
 def test_a_member_that_keeps_its_clients_is_not_ready_either(size: int, fault: str) -> None:
     """No other member could serve them."""
-    with ForkedCluster(size) as few, grpc.insecure_channel(few.members[0].endpoint) as channel:
+    with ForkingCluster(size) as few, grpc.insecure_channel(few.members[0].endpoint) as channel:
         member = few.members[0]
         grpc.channel_ready_future(channel).result(SECONDS)
         if fault == "cut off":

@@ -13,15 +13,15 @@ import pytest
 from raftkv.client import AsyncClient
 from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import wait_log
-from tests.support.programs.servers import ForkedCluster
 
 TTL_SECONDS = 5
 
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with ForkedCluster(3) as three:
+    with ForkingCluster(3) as three:
         yield three
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from raftkv.pb import rpc_pb2
 from raftkv.testing import until
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import STABLE_LEADER
-from tests.support.programs.servers import ForkedCluster
 from tests.unit.transport.grpc.wire import connect, message
 
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
@@ -41,7 +41,7 @@ async def renew_in_stall(endpoint: str) -> None:
 @pytest.mark.soak
 async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
     with (
-        ForkedCluster(3, flags=STABLE_LEADER) as three,
+        ForkingCluster(3, flags=STABLE_LEADER) as three,
         three.leader().client() as client,
         contextlib.ExitStack() as stalls,
     ):
@@ -60,7 +60,7 @@ async def test_a_renewal_that_waits_for_stalled_disks_delays_no_other() -> None:
 
 
 def test_a_renewal_after_half_of_the_ttl_writes_nothing() -> None:
-    with ForkedCluster(1) as one, one.client() as client:
+    with ForkingCluster(1) as one, one.client() as client:
         requested_at = time.monotonic()
         lease = client.lease(12)
         granted = client.admin.status().raft_index

@@ -20,8 +20,8 @@ from tests.integration.cluster.archives import exported_keys, wait_archived
 from tests.integration.partition.disks import Ext4
 from tests.support.faults.crashes import reboot
 from tests.support.faults.syncs import NotPermitted
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import STABLE_LEADER
-from tests.support.programs.servers import ForkedCluster
 
 KEYS = [b"/early/%d" % number for number in range(5)]
 
@@ -56,7 +56,7 @@ def test_a_follower_that_loses_power_repeats_no_event_and_loses_no_write(tmp_pat
         disk = Ext4(tmp_path)
     except NotPermitted as error:
         pytest.skip(f"not permitted here: {error}")
-    with contextlib.closing(disk), ForkedCluster(3, flags=STABLE_LEADER) as cluster:
+    with contextlib.closing(disk), ForkingCluster(3, flags=STABLE_LEADER) as cluster:
         victim = cluster.followers()[0]
         victim.kill()
         victim.set_flag("--data-dir", str(shutil.move(victim.data, disk.place / "data")))
@@ -68,7 +68,7 @@ def test_a_follower_that_loses_power_repeats_no_event_and_loses_no_write(tmp_pat
 
 def test_the_archive_continues_after_the_crash_of_a_leader_whose_log_was_behind(tmp_path: Path) -> None:
     bucket = open_bucket(f"file://{tmp_path}/archive")
-    with ForkedCluster(3, flags=[*STABLE_LEADER, "--backup-url", bucket.url]) as cluster:
+    with ForkingCluster(3, flags=[*STABLE_LEADER, "--backup-url", bucket.url]) as cluster:
         first = wait_archived(bucket, 1)
         serve_and_crash(cluster, cluster.leader())
         with cluster.client() as client:
@@ -80,7 +80,7 @@ def test_the_archive_continues_after_the_crash_of_a_leader_whose_log_was_behind(
 
 @pytest.mark.soak
 def test_reads_take_no_memory_while_the_log_is_stalled() -> None:
-    with ForkedCluster(3, flags=STABLE_LEADER) as cluster:
+    with ForkingCluster(3, flags=STABLE_LEADER) as cluster:
         victim = cluster.followers()[0]
         with victim.client(timeout=5.0) as client, cluster.failpoint(victim, "wal-sync", "delay(600)"):
             client.put("key", "value")

@@ -24,9 +24,9 @@ from raftkv.testing import Cluster, MemberProcess
 from raftkv.testing.waiting import until
 from tests.support.faults.crashes import reboot
 from tests.support.programs import zygote
+from tests.support.programs.forking import ForkingCluster
 from tests.support.programs.processes import Process, wait_log
 from tests.support.programs.raftctl import Result, environment
-from tests.support.programs.servers import ForkedCluster
 from tests.support.programs.zygote import raftctl
 from tests.support.remedies import advised, refusal, wait_gone
 
@@ -35,7 +35,7 @@ VALUE = b"an acknowledged value"
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    with ForkedCluster(3) as three:
+    with ForkingCluster(3) as three:
         yield three
 
 
@@ -202,7 +202,7 @@ def zero_after_last_change(member: MemberProcess) -> None:
 
 
 def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_path: Path) -> None:
-    with ForkedCluster(2) as cluster:
+    with ForkingCluster(2) as cluster:
         promoted = cluster.add_member(learner=True)
         damaged = cluster.leader()
         (behind,) = (member for member in cluster.others(damaged) if member is not promoted)
@@ -233,7 +233,7 @@ def test_an_election_waits_for_a_promoted_member_that_holds_the_last_copy(tmp_pa
 
 
 def test_the_last_voter_leads_after_force_new_cluster_although_it_is_recovering(tmp_path: Path) -> None:
-    with ForkedCluster(2) as cluster:
+    with ForkingCluster(2) as cluster:
         last, gone = cluster.members
         lose_write(cluster, last, [gone], tmp_path / "store")
         last.arguments.append("--force-new-cluster")
@@ -278,7 +278,7 @@ def test_a_cluster_recovers_by_itself_when_all_members_have_a_torn_write(cluster
 
 @pytest.mark.parametrize("has_learner", [False, True])
 def test_a_sole_voter_does_not_serve_without_a_synced_write(tmp_path: Path, has_learner: bool) -> None:
-    with ForkedCluster(1) as cluster:
+    with ForkingCluster(1) as cluster:
         member = cluster.leader()
         with member.client(timeout=60) as client:
             client.put("earlier", "kept")
@@ -300,7 +300,7 @@ def test_a_sole_voter_does_not_serve_without_a_synced_write(tmp_path: Path, has_
 
 
 def test_a_sole_member_continues_after_a_torn_write() -> None:
-    with ForkedCluster(1) as cluster:
+    with ForkingCluster(1) as cluster:
         member = cluster.leader()
         put(member)
         member.signal(SIGTERM)
