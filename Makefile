@@ -38,7 +38,8 @@ OPTIONS.slow := -n 2 -m 'slow and not soak'
 OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER) --ignore=$(TESTS.browser)
 # A lab and its tab need most of a core all the time. With less, the page falls behind and accepts no click.
 OPTIONS.browser := -n 2
-OPTIONS.plain := -n 3 -m 'plain_python and not soak'
+# Most of these are the mutants, which are in one file.
+OPTIONS.plain := -n 3 --dist worksteal -m 'plain_python and not soak'
 OPTIONS.all := -n 4
 OPTIONS.soak := -n 0 -q -s -m soak
 OPTIONS.portable := -n 2
