@@ -23,6 +23,7 @@ from raftkv.testing import until
 from tests.integration.upgrade.steps import wait_version
 from tests.support.builders.restoring import history_of, restored, start_with_auth
 from tests.support.folders import manage
+from tests.support.paths import ROOT
 from tests.support.programs.in_process import raftctl
 from tests.support.programs.processes import CALL_SECONDS, START_SECONDS, Cluster, cluster, free_ports
 from tests.support.programs.raftctl import LONG_TIMEOUTS
@@ -79,11 +80,12 @@ def last_keys(seen: dict[str, Any]) -> list[list[Any]]:
     return seen["revisions"][str(last_revision(seen))]
 
 
-def test_a_release_has_a_sample() -> None:
+def test_each_release_has_a_sample() -> None:
     names = [sample.name for sample in SAMPLES]
     assert any(name.endswith(f"+{LAST_RELEASE[:8]}") for name in names)
-    recorded = any(name.startswith(f"{__version__}+") for name in names)
-    assert recorded or ".dev" in __version__, "run `python -m tests.support.released.record`"
+    # The current version has no sample until it is released, because its formats may still change.
+    released = set(re.findall(r"^## (\S+) - ", (ROOT / "CHANGELOG.md").read_text(), re.MULTILINE)) - {__version__}
+    assert released <= {name.partition("+")[0] for name in names}, "run `python -m tests.support.released.record`"
 
 
 @pytest.mark.parametrize("sample", WHOLE, ids=lambda one: one.name)
