@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import re
 from pathlib import Path
 from urllib.parse import unquote, urlsplit
 
@@ -13,31 +14,40 @@ from raftkv.protocol.status import Code
 from raftkv.system import sockets
 from raftkv.transport.http.tls import DialTls
 
+_SAMPLE = re.compile(r"(?P<name>[\w:]+)(\{.*\})?\s+([-+.\deE]+|[-+]?Inf|NaN)(\s+-?\d+)?\s*")
+"""A line with a sample: its name, labels, value and time."""
+
 
 class MetricsPage:
     """One response to /metrics. It is empty if the member served none."""
 
     def __init__(self, text: str = "") -> None:
+        # A page has 2,000 samples, of which few are read. So each metric is parsed at its first use.
+        self._lines: dict[str, list[str]] = {}
         self._samples: dict[str, list[tuple[dict[str, str], float]]] = {}
-        # Given the types, the parser would append _total to the names of those counters of etcd that lack it.
-        untyped = "\n".join(line for line in text.split("\n") if not line.startswith("#"))
-        try:
-            for family in text_string_to_metric_families(untyped):
-                for sample in family.samples:
-                    self._samples.setdefault(sample.name, []).append((sample.labels, float(sample.value)))
-        except ValueError, IndexError:
-            # This is another page, such as the error of a proxy.
-            self._samples.clear()
+        for line in text.split("\n"):
+            if sample := _SAMPLE.fullmatch(line):
+                self._lines.setdefault(sample["name"], []).append(line)
+            elif line.strip() and not line.startswith("#"):
+                # This is another page, such as the error of a proxy.
+                self._lines.clear()
+                break
 
     def __bool__(self) -> bool:
-        return bool(self._samples)
+        return bool(self._lines)
 
     def __contains__(self, name: str) -> bool:
-        return name in self._samples
+        return name in self._lines
 
     def samples(self, name: str) -> list[tuple[dict[str, str], float]]:
-        """Return the labels and the value of each sample of a metric."""
-        return [(dict(labels), value) for labels, value in self._samples.get(name, ())]
+        """Return the labels and the value of each sample of a metric; none if a label is malformed."""
+        if name not in self._samples:
+            # Given the types, the parser would append _total to the names of those counters of etcd that lack it.
+            families = text_string_to_metric_families("\n".join(self._lines.get(name, ())))
+            self._samples[name] = []
+            with contextlib.suppress(ValueError, IndexError):
+                self._samples[name] = [(one.labels, float(one.value)) for family in families for one in family.samples]
+        return [(dict(labels), value) for labels, value in self._samples[name]]
 
     def total(self, name: str, **labels: str) -> float:
         """Return the sum of the samples that have these labels; 0 if there are none."""
