@@ -32,10 +32,10 @@ TESTS.portable := $(addprefix tests/unit/,raft store/mvcc store/lease store/watc
 	$(patsubst %,tests/integration/client/test_%.py,keys txn watch lease lock failover)
 # A fast test that hangs ends the run. pytest-timeout only raises an exception, which an event loop or Hypothesis may catch.
 WATCHDOG := -o faulthandler_timeout=90 -o faulthandler_exit_on_timeout=true --max-worker-restart=0
-# Tests of real processes often wait, so it takes five workers to keep two cores busy. Soak tests measure, and run alone.
+# Tests of real processes often wait, so it takes six workers to keep two cores busy. Soak tests measure, and run alone.
 OPTIONS.fast := -n 2 -m 'not slow and not soak' $(if $(filter $(REAL:=%),$(ARGS)),,$(WATCHDOG))
-OPTIONS.slow := -n 2 -m 'slow and not soak'
-OPTIONS.real := -n 5 --ignore=$(FAST_CLUSTER) --ignore=$(TESTS.browser)
+OPTIONS.slow := -n 3 -m 'slow and not soak'
+OPTIONS.real := -n 6 --ignore=$(FAST_CLUSTER) --ignore=$(TESTS.browser)
 # A lab and its tab need most of a core all the time. With less, the page falls behind and accepts no click.
 OPTIONS.browser := -n 2
 # Most of these are the mutants, which are in one file.

@@ -14,12 +14,13 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 MARKED = ("s3cret", "correct horse", "hunter2")
-_SHAPED = re.compile(
-    r"-----BEGIN|"  # private key or certificate
-    r"\beyJ[\w-]{10,}\.[\w-]+\.|"  # JSON Web Token
-    r"\b[A-Za-z]{16}\.\d+\b|"  # simple token
-    r"\$2[aby]\$\d\d\$"  # password hash
-)
+# Each pattern begins with a literal, for which `re` searches fastest.
+_SHAPES = [
+    re.compile(r"-----BEGIN"),  # private key or certificate
+    re.compile(r"eyJ(?<=\beyJ)[\w-]{10,}\.[\w-]+\."),  # JSON Web Token
+    re.compile(r"\.(?<=\b[A-Za-z]{16}\.)\d+\b"),  # simple token
+    re.compile(r"\$2[aby]\$\d\d\$"),  # password hash
+]
 MIN_LENGTH = 8
 """Minimum length of a registered secret. Shorter strings also occur by chance."""
 
@@ -62,9 +63,7 @@ def secret_in(text: str) -> str | None:
 
 
 def _holds(text: str) -> bool:
-    return (
-        any(mark in text for mark in MARKED) or any(map(text.__contains__, _registered)) or bool(_SHAPED.search(text))
-    )
+    return any(map(text.__contains__, (*MARKED, *_registered))) or any(shape.search(text) for shape in _SHAPES)
 
 
 def search(where: str, text: str) -> None:

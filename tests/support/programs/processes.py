@@ -280,9 +280,15 @@ def wait_compacted(member: MemberProcess, index: int) -> None:
 def cluster(directory: Path, size: int, *flags: str, **options: Any) -> Iterator[Cluster]:
     """Run a cluster, and kill all its processes at the end. Without TLS, all members are connected to each other."""
     with Cluster(directory, size, *flags, **options) as running:
+        earlier = {one: len(one.log()) for one in running.members}
+
+        def is_connected(one: Process, other: Process) -> bool:
+            # A page of metrics costs a fifth of a member's start, so it is read only if the log is silent.
+            return f"connected to member {other.id:x} " in one.log()[earlier[one] :] or one.connected(other.id)
+
         running.start()
         if size > 1 and not options.get("tls"):
             # Followers serve before they have streams to each other, but refuse to add a member until then.
             pairs = list(itertools.permutations(running.members, 2))
-            until(lambda: all(one.connected(other.id) for one, other in pairs), "all members are connected", pause=0.02)
+            until(lambda: all(is_connected(*pair) for pair in pairs), "all members are connected", pause=0.02)
         yield running
