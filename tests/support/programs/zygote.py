@@ -24,7 +24,10 @@ from tests.support import secrets
 from tests.support.programs.raftctl import BOUND_SECONDS, Result, environment
 
 RAFTCTL_MODULES = (
-    "raftkv.client",
+    "prometheus_client.parser",
+    "raftkv.admin.salvage",
+    "raftkv.backup.archive",
+    "raftkv.server.restore.new_data_dir",
     "raftctl.main",
     "raftctl.printers.formats",
     "raftctl.printers.simple",
