@@ -11,7 +11,7 @@ To support a new release of Kubernetes:
 3. Run the tests of Kubernetes with `SUITE=real` and with `SUITE=soak`. Only soak tests run the new API server.
 """
 
-import os
+import hashlib
 import sys
 import tempfile
 from pathlib import Path
@@ -23,6 +23,7 @@ from scripts.go import BUILD_FLAGS, GoError, go
 
 HERE = Path(__file__).resolve().parent
 TARGET = HERE.parents[1] / "cli" / "raftctl" / "kubernetes" / "types.binpb"
+CHECKSUM = HERE / "generated.sha256"
 
 
 def generate() -> bytes:
@@ -63,25 +64,26 @@ def _keep_fields(message: DescriptorProto, old: DescriptorProto) -> None:
     message.nested_type.extend(entry for entry in old.nested_type if entry.name not in map_entries)
 
 
-def check() -> None:
-    """Exit with 1 if the committed types are out of date. Only in CI is it an error if Go or a module is missing."""
-    try:
-        go("mod", "download", cwd=HERE)
-    except GoError as error:
-        if os.environ.get("CI"):
-            raise
-        print(f"{TARGET.name} is not checked: {error}")
+def checksum() -> str:
+    """Return a hash of the generator's inputs and of its output. They determine it, because go.sum pins all modules."""
+    files = [*sorted(HERE.glob("*.go")), HERE / "go.mod", HERE / "go.sum", TARGET]
+    return hashlib.sha256(b"".join(file.read_bytes() for file in files)).hexdigest() + "\n"
+
+
+def main() -> None:
+    """Write the types. With --check, exit with 1 instead if they or their inputs have changed since then."""
+    if "--check" in sys.argv[1:]:
+        # Building the generator takes a minute or more on a fresh machine.
+        if checksum() != CHECKSUM.read_text():
+            sys.exit(f"{TARGET.name} is out of date: run make generate")
+        print(f"{TARGET.name} is up to date")
         return
-    if generate() != TARGET.read_bytes():
-        sys.exit(f"{TARGET.name} is out of date: run make generate")
-    print(f"{TARGET.name} is up to date")
+    try:
+        TARGET.write_bytes(generate())
+    except GoError as error:
+        sys.exit(str(error))
+    CHECKSUM.write_text(checksum())
 
 
 if __name__ == "__main__":
-    try:
-        if "--check" in sys.argv[1:]:
-            check()
-        else:
-            TARGET.write_bytes(generate())
-    except GoError as error:
-        sys.exit(str(error))
+    main()
