@@ -30,6 +30,15 @@ def test_code_that_mypyc_miscompiles_is_found(body: str, lines: list[int]) -> No
     assert script.unsafe(f"async def run():\n{body}") == lines
 
 
+@pytest.mark.parametrize("statement", ["lazy import json", "lazy from json import loads"])
+def test_a_lazy_import_in_a_compiled_module_is_refused(statement, tmp_path, monkeypatch):
+    (tmp_path / "raftkv").mkdir()
+    (tmp_path / "raftkv/hot.py").write_text(f"import os\n{statement}\n")
+    monkeypatch.setattr(script, "ROOT", tmp_path)
+    with pytest.raises(SystemExit, match=r"raftkv/hot\.py:2: .* remove `lazy`"):
+        script.check(["hot"])
+
+
 def test_all_compiled_modules_exist_and_are_safe() -> None:
     modules = [module for line in (*script.MODULES, *script.SIMULATOR) for module in line.split()]
     assert len(set(modules)) == len(modules) > 30
