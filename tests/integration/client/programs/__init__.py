@@ -21,7 +21,7 @@ WAIT_SECONDS = 60.0
 @contextlib.contextmanager
 def started(*arguments: str, seconds: float = 5 * WAIT_SECONDS, quiet: bool = True) -> Iterator[subprocess.Popen[str]]:
     """Run Python during the block. Check that it then exits with 0, and if `quiet`, without writing to stderr."""
-    # Since Python 3.12, a fork warns if the process has threads. Those of the client are idle then.
+    # A fork warns if the process has threads. Those of the client are idle then.
     command = [sys.executable, "-X", "faulthandler", "-W", "ignore:This process:DeprecationWarning", *arguments]
     environment = {**os.environ, "PYTHONPATH": PYTHONPATH}
     with (
