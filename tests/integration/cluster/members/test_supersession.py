@@ -229,11 +229,11 @@ def test_a_sole_member_is_superseded_by_the_cluster_that_has_grown_from_its_flag
         write(running)
         others = [running.add_member() for _ in range(2)]
         run(running, f"raftctl snapshot save {tmp_path}/saved.db --endpoints {founder.endpoint}")
-        # Until they have applied the last promotion, the others need the founder for an election.
+        # The others need the founder for an election, unless they have recorded that the last promotion is committed.
         for member in others:
             with member.client() as client:
                 client.count()
-        running.kill()
+        running.stop()
         restore(running, founder, tmp_path / "saved.db", first_flags)
         force(running, founder)
         assert "continues alone" in founder.log()
